@@ -83,7 +83,6 @@ pub use availability::{Availability, AvailabilityWatch};
 pub use coalesce::Coalesced;
 pub use compactor::Compactor;
 pub use conflict::conflict_text;
-pub use disk_budget::delete_space::SpaceClaim;
 pub use error::NodeError;
 pub use handle::Node;
 pub use inspection::{Inspector, Observation, PendingInspections, Reporter};
@@ -98,12 +97,12 @@ pub use membership::{
 };
 pub use meters::NodeMeters;
 pub use prefix_quotas::{PrefixQuotas, QuotaError};
-pub use propose::{Requester, Ticket, Writes};
+pub use propose::{Requester, Reserving, Ticket, Writes};
 pub use queues::QueueLevel;
 pub use quorate_directory::Deployment;
 pub use read::{
-    Admission, Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, Hashes, Level,
-    MassDeletions, PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads,
+    Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, Hashes, Level, MassDeletions,
+    PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads,
 };
 pub use replica::{MemberIdentity, NodeStatus, Replica};
 pub use times::{Note, Times};

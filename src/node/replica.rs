@@ -19,9 +19,11 @@ use quorate_store::mvcc::{
     Alarm, Alarms, DowngradeTarget, Lineage, Quotas, Restoration, Sizes, Store, StoreMeters,
     feature_level,
 };
+use quorate_store::state_machine::Command;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 /// The size of etcd's smallest database file.
 const DATABASE_BYTES_MIN: u64 = 20_480;
@@ -277,12 +279,23 @@ impl Replica {
     }
 
     /// Whether this member has applied the lowest feature level at which it can propose commands.
-    pub(super) fn has_floor(&self) -> bool {
+    fn has_floor(&self) -> bool {
         self.consensus.store().load().level() >= feature_level::FLOOR.min(raft::supported_level())
     }
 
-    /// Returns once [`Self::has_floor`] holds.
-    pub(super) async fn reaches_floor(&self) {
+    /// Returns once [`Self::has_floor`] holds, unless `command` is the one that raises the level.
+    pub(super) async fn wait_for_floor(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
+        if self.has_floor() || matches!(command, Command::RaiseLevel { .. }) {
+            return Ok(());
+        }
+        Ok(timeout_at(deadline, Box::pin(self.reaches_floor())).await?)
+    }
+
+    async fn reaches_floor(&self) {
         let mut applied = self.consensus.applied();
         if applied.wait_for(|_| self.has_floor()).await.is_err() {
             // Consensus has stopped, and the caller is about to be dropped.

@@ -11,6 +11,7 @@ mod symptoms;
 mod verdict;
 
 pub use verdict::Availability;
+pub(crate) use verdict::{BLOCKED_MAX, Obstacle};
 
 use super::NodeError;
 use super::barrier::Barrier;

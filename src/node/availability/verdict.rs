@@ -1,7 +1,9 @@
 //! What a member currently thinks of its own health. Requests, `/readyz` and `doctor` all read this one value.
 
 use crate::NodeError;
+use crate::missed_leaders::MissedLeaders;
 use quorate_base::types::NodeId;
+use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Availability {
@@ -20,7 +22,33 @@ pub enum Availability {
 
 use Availability::{Relaying, Serving, Starting, Stranded};
 
+/// Client commands are rejected once batches have been blocked for this long. Clients usually give up after five
+/// seconds, and need time to try another member.
+pub(crate) const BLOCKED_MAX: Duration = Duration::from_secs(2);
+
+/// Why admitted writes haven't been sent to a leader.
+#[derive(Clone, Copy)]
+pub(crate) enum Obstacle {
+    /// Earlier batches are still in flight.
+    NoSlot,
+    Missed(MissedLeaders),
+    /// The link to the leader has been unusable for this long.
+    Blocked(Duration),
+}
+
 impl Availability {
+    /// Whether to reject the clients' unsent writes, so that the clients can try another member before their deadline.
+    pub(crate) fn rejects_clients(self, obstacle: Obstacle) -> bool {
+        match (obstacle, self) {
+            (Obstacle::Blocked(time), _) => time > BLOCKED_MAX,
+            (_, Self::CutOff) => true,
+            (Obstacle::NoSlot, _) => false,
+            // This member will relay the retry, and a relayed call needn't go directly to the leader.
+            (Obstacle::Missed(missed), Self::Relaying) => missed.is_any(),
+            (Obstacle::Missed(missed), _) => missed.are_too_many(),
+        }
+    }
+
     /// Whether the member has been part of a quorum since the process started.
     pub fn has_started(self) -> bool {
         !matches!(self, Starting | Stranded)

@@ -58,7 +58,7 @@ where
 }
 
 /// Disk space for one delete. Keep it until the delete is applied.
-pub struct SpaceClaim {
+pub(crate) struct SpaceClaim {
     space: Arc<DiskBudget>,
     bytes: u64,
 }

@@ -38,13 +38,7 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit(
-            Requester::default(),
-            caller,
-            command,
-            deadline,
-            IfCutOff::Reject,
-        )
+        self.propose_from(Requester::default(), caller, command, deadline)
     }
 
     /// Like [`Self::propose`], for a client's command.
@@ -55,7 +49,7 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit(requester, caller, command, deadline, IfCutOff::Reject)
+        self.submit(requester, caller, command, deadline, None, IfCutOff::Reject)
     }
 
     /// Like [`Self::propose`], but for a command that no client would retry on another member. The command waits for a
@@ -66,46 +60,8 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
-        self.submit(
-            Requester::default(),
-            caller,
-            command,
-            deadline,
-            IfCutOff::Wait,
-        )
-        .await
-    }
-
-    async fn submit(
-        &self,
-        requester: Requester<'_>,
-        caller: &Caller,
-        command: Command,
-        deadline: Instant,
-        if_cut_off: IfCutOff,
-    ) -> Result<Reply, NodeError> {
-        if if_cut_off == IfCutOff::Reject {
-            self.reads.availability.can_serve().await?;
-        }
-        let meters = &self.reads.replica.meters;
-        let _pending = meters.proposals_pending.raised();
-        let proposed = match self.alarms.refused(caller, &command, deadline).await {
-            Ok(Some(refusal)) => Ok(Reply {
-                revision: self.reads.replica.revision(),
-                result: Err(refusal),
-            }),
-            Ok(None) => {
-                let proposed = self
-                    .proposer
-                    .submit(requester, caller.clone(), command, deadline, if_cut_off)
-                    .await;
-                proposed.inspect_err(|error| meters.count_rejected(*error))
-            }
-            Err(error) => Err(error),
-        };
-        if proposed.is_err() {
-            meters.proposals_failed.increment();
-        }
-        proposed
+        let requester = Requester::default();
+        self.submit(requester, caller, command, deadline, None, IfCutOff::Wait)
+            .await
     }
 }

@@ -4,7 +4,7 @@ use super::batch::Batch;
 use super::in_flight::{Flight, InFlight, Path, Slot};
 use super::router::Router;
 use super::scheduler::{Opening, Scheduler};
-use crate::availability::AvailabilityWatch;
+use crate::availability::{AvailabilityWatch, Obstacle};
 use crate::replica::Replica;
 use parking_lot::Mutex;
 use quorate_raft::{FORWARDS_MAX, ForwardCall, LeaderHint, LeaderWatch, Links};
@@ -85,7 +85,10 @@ impl Batcher {
                     None => self.wait(true, self.replica.pacing.rest_end(now)).await,
                 },
                 Slot::At(time) => self.wait(false, Some(time)).await,
-                Slot::Taken if self.router.is_cut_off() && self.held.len() < HELD_MAX => {
+                Slot::Taken
+                    if self.router.rejects_clients(Obstacle::NoSlot)
+                        && self.held.len() < HELD_MAX =>
+                {
                     self.reject_clients(now).await;
                 }
                 Slot::Taken => self.wait(false, None).await,

@@ -22,6 +22,7 @@
 //! | file | contents |
 //! |---|---|
 //! | [`api`] | [`Writes`] |
+//! | [`admission`] | the checks that a write must pass, in order |
 //! | [`alarms`] | alarms and the quota: what they refuse, and how an alarm is raised |
 //! | [`proposer`] [`command_size`] | the callers' end of the queue; the size of a queued command |
 //! | [`key_length`] | the keys that are too long for a memory limit |
@@ -31,6 +32,7 @@
 //! | [`link_check`] | when a former leader sends no batch yet |
 //! | [`ticket`] | how a member that only relays a write learns that it was applied |
 
+mod admission;
 mod alarms;
 mod api;
 mod batch;
@@ -44,6 +46,7 @@ mod router;
 mod scheduler;
 mod ticket;
 
+pub use admission::Reserving;
 pub use api::Writes;
 pub(super) use proposer::Proposer;
 pub use proposer::Requester;

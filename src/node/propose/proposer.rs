@@ -3,7 +3,6 @@
 use super::batch::{IfCutOff, Tracking};
 use super::batcher::Batcher;
 use super::command_size::command_bytes;
-use super::key_length;
 use super::scheduler::{BYTES_MAX, COMMANDS_MAX, Proposal, Scheduler};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
@@ -86,23 +85,20 @@ impl Proposer {
             .map_or(0, |it| it.lock().own_bytes())
     }
 
-    /// Queues one command and waits for its reply.
-    pub(crate) fn propose(
+    /// Queues one of this member's own commands, which no alarm or quota can forbid, and waits for its reply.
+    pub(crate) async fn propose(
         &self,
         caller: Caller,
         command: Command,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit(
-            Requester::default(),
-            caller,
-            command,
-            deadline,
-            IfCutOff::Wait,
-        )
+    ) -> Result<Reply, NodeError> {
+        self.replica.wait_for_floor(&command, deadline).await?;
+        let requester = Requester::default();
+        self.enqueue(requester, caller, command, deadline, IfCutOff::Wait)
+            .await
     }
 
-    pub(super) async fn submit(
+    pub(super) async fn enqueue(
         &self,
         requester: Requester<'_>,
         caller: Caller,
@@ -110,11 +106,7 @@ impl Proposer {
         deadline: Instant,
         if_cut_off: IfCutOff,
     ) -> Result<Reply, NodeError> {
-        if !self.replica.has_floor() && !matches!(command, Command::RaiseLevel { .. }) {
-            timeout_at(deadline, Box::pin(self.replica.reaches_floor())).await?;
-        }
         let (budget, pacing) = (self.replica.memory.budget(), &self.replica.pacing);
-        key_length::check(&command, budget)?;
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
         let flow = flow(caller.name().unwrap_or(""), requester.remote);

@@ -3,7 +3,7 @@
 use super::batch::{Batch, Unanswered};
 use super::link_check::{LinkCheck, TURN_WAIT};
 use crate::NodeError;
-use crate::availability::{Availability, AvailabilityWatch};
+use crate::availability::{Availability, AvailabilityWatch, BLOCKED_MAX, Obstacle};
 use crate::missed_leaders::MissedLeaders;
 use crate::pacing::Pacing;
 use crate::rounds::next_leader;
@@ -26,9 +26,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Client commands are rejected once batches have been blocked for this long. Clients usually give up after five
-/// seconds, and need time to try another member.
-const BLOCKED_MAX: Duration = Duration::from_secs(2);
 /// How long a batch is followed after its deadline. One that was lost with its connection has no outcome until the term
 /// ends.
 const FOLLOW_MAX: Duration = Duration::from_hours(1);
@@ -162,7 +159,7 @@ impl Router {
             if hint != LeaderHint::Me {
                 batch.fail_other_members(ProposeFailure::NotLeader);
             }
-            if should_reject_clients(self.availability.now(), missed) {
+            if self.rejects_clients(Obstacle::Missed(missed)) {
                 batch.reject_clients();
             }
             if !batch.is_awaited() {
@@ -222,6 +219,10 @@ impl Router {
         None
     }
 
+    pub(super) fn rejects_clients(&self, obstacle: Obstacle) -> bool {
+        self.availability.now().rejects_clients(obstacle)
+    }
+
     pub(super) fn is_cut_off(&self) -> bool {
         self.availability.now() == Availability::CutOff
     }
@@ -262,8 +263,7 @@ impl Router {
         }
     }
 
-    /// Handles a batch that can't be sent yet. If batches have been blocked for `BLOCKED_MAX`, it rejects the client
-    /// commands, so that the clients can try another member before their deadline.
+    /// Handles a batch that can't be sent yet.
     fn held_back(&self, leader: NodeId, batch: &mut Batch) -> Attempt {
         let (now, mut blocked) = (Instant::now(), self.blocked.lock());
         let since = match *blocked {
@@ -271,7 +271,7 @@ impl Router {
             _ => now,
         };
         *blocked = Some((leader, since, now));
-        if now - since > BLOCKED_MAX {
+        if self.rejects_clients(Obstacle::Blocked(now - since)) {
             batch.reject_clients();
         }
         Attempt::NotTaken
@@ -363,18 +363,6 @@ impl Router {
             }
         }
         attempt
-    }
-}
-
-/// Whether to reject a batch's client commands after it has missed these leaders. A member that has begun to relay
-/// rejects them after one miss, because it will relay the retry, and a relayed call needn't go directly to the leader.
-fn should_reject_clients(state: Availability, missed: MissedLeaders) -> bool {
-    match state {
-        Availability::CutOff => true,
-        Availability::Relaying => missed.is_any(),
-        Availability::Starting | Availability::Stranded | Availability::Serving => {
-            missed.are_too_many()
-        }
     }
 }
 

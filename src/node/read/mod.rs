@@ -10,7 +10,7 @@
 //! | [`read_cost`] | which reads are short |
 //! | [`queue`] | long reads wait for the readers' thread |
 //! | [`turn`] | large reads wait for memory, and clients take turns |
-//! | [`admission`] | what a write needs before it is proposed |
+//! | [`reservation`] | the memory, disk space and turn that a write needs |
 //! | [`reply_size`] | writes that return large values wait for memory |
 //! | [`write_size`] | writes that can never fit are rejected |
 //! | [`long_txn`] | transactions with long compares or lists take turns |
@@ -20,7 +20,6 @@
 //! | [`insight`] | the key tree, its history and its size, for browsing |
 //! | [`backup`] | [`Backups`]: the whole state as one file |
 
-mod admission;
 mod api;
 mod backup;
 mod hashing;
@@ -31,16 +30,17 @@ mod range_stream;
 mod ranges;
 mod read_cost;
 mod reply_size;
+mod reservation;
 mod turn;
 mod unfinished;
 mod write_size;
 
-pub use admission::Admission;
 pub use api::Reads;
 pub use backup::{Backup, BackupFailure, BackupFormat, Backups};
 pub use hashing::Hashes;
 pub use insight::{ChangesQuery, Level, MassDeletions, PastChange, PastPut, PrefixUsage};
 pub use range_stream::RangeStream;
+pub(crate) use reservation::Reserved;
 pub use turn::ReadLimits;
 
 pub(super) use api::unreadable;

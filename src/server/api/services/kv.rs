@@ -4,7 +4,7 @@ use crate::api::calls::Call;
 use crate::api::calls::request_log::{self, Read};
 use crate::api::messages::{convert, header, status, validate, written};
 use quorate_base::types::Revision;
-use quorate_node::{NodeError, ReadLimits};
+use quorate_node::{NodeError, ReadLimits, Reserving};
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -137,37 +137,36 @@ pub(in crate::api) async fn propose(
         call.info.tab.set_written(call.message_bytes());
     }
     let node = call.node();
-    let admitted = node.reads.admit_write(
-        &call.caller,
-        &command,
-        call.reply_budget(),
-        call.read_limits(1),
-    );
-    let admission = admitted.await.map_err(|error| {
+    let mut deadline = None;
+    let reserving = Reserving {
+        budget: call.reply_budget(),
+        limits: call.read_limits(1),
+        reserved: &mut |memory, extra_time| {
+            if let Some(reservation) = memory {
+                call.info.memory.keep(reservation);
+            }
+            let extended = extra_time.map(|extra| call.extended_deadline(extra));
+            deadline.insert(extended.unwrap_or(call.deadline)).at
+        },
+    };
+    let proposed = (node.writes)
+        .propose_reserving(call.requester(), &call.caller, command, reserving)
+        .await;
+    let deadline = match deadline {
+        Some(deadline) => {
+            let has_succeeded = proposed.as_ref().is_ok_and(|reply| reply.result.is_ok());
+            let meters = &node.replica.meters;
+            meters.time_write(call.info.elapsed(), has_succeeded);
+            deadline
+        }
         // A write can keep waiting for memory past the server's timeout, up to the client's deadline. If that deadline
         // has passed, report a timeout as `DeadlineExceeded` instead of `Unavailable`.
-        let mut deadline = call.deadline;
-        deadline.is_clients |= call
-            .info
-            .client_deadline
-            .is_some_and(|it| it <= Instant::now());
-        status::failed(error, deadline)
-    })?;
-    if let Some(reservation) = admission.reply_memory {
-        call.info.memory.keep(reservation);
-    }
-    let deadline = admission
-        .extra_time
-        .map_or(call.deadline, |extra| call.extended_deadline(extra));
-    let proposed = node
-        .writes
-        .propose_from(call.requester(), &call.caller, command, deadline.at)
-        .await;
-    drop((admission.disk_space, admission.places));
-    let has_succeeded = proposed.as_ref().is_ok_and(|reply| reply.result.is_ok());
-    node.replica
-        .meters
-        .time_write(call.info.elapsed(), has_succeeded);
+        None => {
+            let (mut deadline, clients) = (call.deadline, call.info.client_deadline);
+            deadline.is_clients |= clients.is_some_and(|it| it <= Instant::now());
+            deadline
+        }
+    };
     let reply = proposed.map_err(|error| status::failed(error, deadline))?;
     match (reply.result).map_err(|it| status::refused_write(node, it))? {
         Outcome::Omitted { .. } => Err(status::failed(NodeError::AppliedWithoutReply, deadline)),

@@ -20,15 +20,15 @@ use tokio::time::Instant;
 
 /// The resources that have been reserved for a write.
 #[derive(Default)]
-pub struct Admission {
+pub(crate) struct Reserved {
     /// Keep this until the write is applied.
-    pub disk_space: Option<SpaceClaim>,
+    pub(crate) disk_space: Option<SpaceClaim>,
     /// The places of a long transaction. Keep them until the write is applied.
-    pub places: Vec<OwnedSemaphorePermit>,
+    pub(crate) places: Vec<OwnedSemaphorePermit>,
     /// Keep this until the reply is sent.
-    pub reply_memory: Option<Reservation>,
+    pub(crate) reply_memory: Option<Reservation>,
     /// If set, the server's timeout restarts and is extended by this much. The client's deadline doesn't change.
-    pub extra_time: Option<Duration>,
+    pub(crate) extra_time: Option<Duration>,
 }
 
 /// What a few short reads tell about a write.
@@ -56,45 +56,45 @@ impl Preview {
 impl Reads {
     /// Waits for the memory and disk space that `command` needs. Fails if the reply wouldn't fit in `budget`. The inner
     /// futures are boxed, so that they don't enlarge the future of every put.
-    pub async fn admit_write(
+    pub(crate) async fn reserve(
         &self,
         caller: &Caller,
         command: &Command,
         budget: Budget,
         limits: ReadLimits<'_>,
-    ) -> Result<Admission, NodeError> {
-        let (mut admission, mut held_bytes) = (Admission::default(), 0);
+    ) -> Result<Reserved, NodeError> {
+        let (mut reserved, mut held_bytes) = (Reserved::default(), 0);
         let preview = self
             .preview(caller, command, budget, limits.deadline)
             .await?;
         let is_measured = preview.may_be_too_large;
         if is_measured {
             let size = Box::pin(self.check_write_size(caller, command, budget, limits)).await?;
-            (admission.disk_space, held_bytes) = (size.disk_space, size.held_bytes);
+            (reserved.disk_space, held_bytes) = (size.disk_space, size.held_bytes);
         }
         // The order matters. Earlier lists may need memory to finish and make room, so a call that waits for room must not
         // hold any. And other clients' scans shouldn't wait for a call that waits for memory.
         if let places @ 1.. = preview.places.lists {
             let permit = Box::pin(self.turn_for_lists(places, limits)).await?;
-            admission.places.push(permit);
+            reserved.places.push(permit);
         }
         let reply_max = self.replica.memory.budget().response_max().unwrap_or(0);
         let bytes = preview.reply_bytes.max(held_bytes).min(reply_max);
         if bytes > SMALL_BYTES {
-            admission.reply_memory = Some(Box::pin(self.reserve_reply(bytes, limits)).await?);
+            reserved.reply_memory = Some(Box::pin(self.reserve_reply(bytes, limits)).await?);
         }
         if let places @ 1.. = preview.places.scans {
             let _slot = self.replica.meters.long_read()?;
             let turn =
                 (self.scans).enter(places, async {}, limits.waiter(), limits.client_deadline);
-            admission.places.push(Box::pin(turn).await?);
+            reserved.places.push(Box::pin(turn).await?);
         }
         let has_waited =
-            is_measured || admission.reply_memory.is_some() || !admission.places.is_empty();
-        admission.extra_time = preview
+            is_measured || reserved.reply_memory.is_some() || !reserved.places.is_empty();
+        reserved.extra_time = preview
             .deletion_time
             .or(has_waited.then_some(Duration::ZERO));
-        Ok(admission)
+        Ok(reserved)
     }
 
     /// Also waits until there is memory to put off more lists. Without it, the apply thread would have to read them.
