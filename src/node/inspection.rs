@@ -255,7 +255,7 @@ impl Inspector {
             round_trip: Some(report.took),
             clock_offset_ms: (clock.filter(|it| *it > 0))
                 .and_then(|it| it.checked_signed_diff(own(it))),
-            response: Some(response),
+            response: Some(report.as_received().clone()),
         }
     }
 

@@ -156,6 +156,11 @@ impl ServerTls {
         self.0.port.error_on_disk(unix_ms)
     }
 
+    /// Changes whenever changed files have been loaded.
+    pub fn version(&self) -> u64 {
+        self.0.port.version()
+    }
+
     /// `None` if the port asks for no certificates.
     pub fn trust(&self) -> Option<&LiveTrust> {
         self.0.port.trust.as_ref()

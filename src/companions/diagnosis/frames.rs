@@ -1,7 +1,7 @@
 //! Builds frames from what the members report about themselves.
 //!
-//! Each member builds one frame a second (`monitor`). `quorate dev` builds the same frames from outside, up to twenty a
-//! second. Rates and percentiles cover the last second in both cases.
+//! Each member builds up to one frame a second (`monitor`). `quorate dev` builds the same frames from outside, up to twenty a
+//! second. Rates and percentiles cover the time between two reports, and at least a second.
 
 use super::claims::{self, Discards, common_index};
 use super::frame::{Alarm, Details, Evidence, Frame, MemberState};
@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// How long a frame waits for a member's report. A later one goes into the next frame.
 pub(super) const REPORT_WAIT: Duration = Duration::from_millis(500);
+/// The longest that a change takes to reach the others in a shared report.
+pub(super) const SHARED_AGE_MAX: Duration = Duration::from_secs(4);
 /// How often rates and percentiles are updated. Slightly under a second, so that a one-second tick is never too early.
 const SPAN_MS: u64 = 900;
 /// After a longer gap between samples, the old counters are discarded as stale.
@@ -300,7 +302,9 @@ impl Tracked {
             (Some((_, before)), Some(span))
                 if span <= SPAN_MS_MAX && before.incarnation == report.incarnation =>
             {
-                if span < SPAN_MS {
+                // A shared report stays the same until the next one arrives, which doesn't mean that nothing happens.
+                let is_repeated = report.condition.is_some() && before == report;
+                if span < SPAN_MS || (is_repeated && Duration::from_millis(span) < SHARED_AGE_MAX) {
                     return;
                 }
                 let a_second =

@@ -142,6 +142,15 @@ impl Journal {
         is_due
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Whether a finding is too young to be logged.
+    pub(super) fn has_suspicion(&self) -> bool {
+        self.entries.values().any(|it| it.logged.is_none())
+    }
+
     /// The worst severity of the current findings of this kind.
     pub(super) fn severity(&self, kind: &str) -> Option<Severity> {
         let current = self

@@ -1,6 +1,6 @@
 //! What is wrong with the cluster. `quorate doctor`, the log, the metrics and the web page all show this one diagnosis.
 //!
-//! Every second, each member asks the others for their reports and builds a frame from them. [`assess`] derives a
+//! Each member builds frames from all members' reports, when one has changed or a user asks. [`assess`] derives a
 //! verdict from that frame alone. Nothing here affects how a member behaves, except that [`self_check`] renews self-signed
 //! certificates, saves revocations, and says when new peer certificates are safe to connect with.
 //!
@@ -11,6 +11,7 @@
 //! | [`revocations`] | which revocation lists a member has, and saving their entries |
 //! | [`start_files`] | whether the keys and log directories would allow a restart |
 //! | [`runs`] [`offline`] | how a member's last runs ended; why it isn't running |
+//! | [`reports`] | when a member shares its report, and when it polls the others |
 //! | [`frame`] [`frames`] [`archive`] | the cluster at one moment, and how that is built from the reports |
 //! | [`claims`] | what one report proves about elections and discarded entries |
 //! | [`health`] | when a member counts as stalled, and a disk as slow |
@@ -42,6 +43,7 @@ pub mod outage;
 mod proxies;
 pub mod recovery;
 pub mod report;
+mod reports;
 mod restored;
 mod revocations;
 pub mod runs;

@@ -1,15 +1,16 @@
-//! Diagnoses the cluster once a second, and whenever `quorate doctor` asks.
+//! Diagnoses the cluster once a second while its reports change, and whenever `quorate doctor` asks.
 
 use super::advice::{self, Advice};
 use super::archive::ArchiveState;
 use super::events::{Event, EventDetector};
 use super::findings::{REPORT_AGE_MS_MAX, assess, not_reporting};
 use super::frame::{Frame, id_text};
-use super::frames::{Frames, REPORT_WAIT};
+use super::frames::Frames;
 use super::journal::{Change, Journal, log_elections};
 use super::old_authority;
 use super::proxies::ProxyCheck;
 use super::report::Report;
+use super::reports::Reports;
 use super::restored;
 use super::self_check::{Certificates, Process, SelfCheck};
 use super::settings;
@@ -20,7 +21,7 @@ use quorate_base::config::{Config, QUORATE_VERSION};
 use quorate_base::env::Env;
 use quorate_base::telemetry::metrics::{Kind, Page};
 use quorate_base::telemetry::time_text;
-use quorate_node::{Member, Node, PendingInspections};
+use quorate_node::{Member, Node};
 use quorate_proto::peer::{CertificateUse, Condition, RevocationRecord};
 use quorate_store::mvcc::Quota;
 use serde_json::json;
@@ -36,6 +37,8 @@ pub const TICK: Duration = Duration::from_secs(1);
 const GAP_MIN: Duration = Duration::from_millis(100);
 /// Members start one after another, so the first one doesn't log the others' absence right away.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
+/// The time between frames while no report changes. Some findings depend only on the time, or on the archive.
+const STILL_INTERVAL_MS: u64 = 5_000;
 const EVENTS_MAX: usize = 256;
 
 pub struct Monitor {
@@ -54,7 +57,7 @@ pub struct Monitor {
 #[derive(Default)]
 struct Latest {
     report: Report,
-    /// When the poll for `report` began.
+    /// When the poll for `report` began, if there was one.
     asked: Option<Instant>,
     /// Every member has answered a poll since this time, or is known to be silent. `None` while the verdict has an
     /// `Unconfirmed` finding.
@@ -62,7 +65,7 @@ struct Latest {
 }
 
 impl Latest {
-    fn new(report: Report, frame: &Frame, asked: Instant) -> Self {
+    fn new(report: Report, frame: &Frame, asked: Instant, is_polled: bool) -> Self {
         let responding = frame.of.iter().filter(|it| it.silent == 0);
         let age = responding
             .map(|it| frame.t.saturating_sub(it.evidence.reported))
@@ -75,8 +78,8 @@ impl Latest {
             .all(|it| it.kind != verdict::Kind::Unconfirmed.name());
         Self {
             report,
-            asked: Some(asked),
-            confirmed: confirmed.filter(|_| is_sure),
+            asked: is_polled.then_some(asked),
+            confirmed: confirmed.filter(|_| is_sure && is_polled),
         }
     }
 }
@@ -107,18 +110,28 @@ impl Monitor {
     }
 
     /// Runs until it is dropped. `publish` gets the members, the new events, and one frame per tick.
-    pub async fn run(&self, publish: impl Fn(&[Member], &[Event], Option<&Frame>)) {
+    /// While `is_watched` holds, every frame comes from a poll.
+    pub async fn run(
+        &self,
+        is_watched: impl Fn() -> bool,
+        publish: impl Fn(&[Member], &[Event], Option<&Frame>),
+    ) {
         tokio::join!(
             self.own.follow_certificates(&self.node),
             log_elections(&self.node.replica),
-            self.sample(publish),
+            self.sample(is_watched, publish),
         );
     }
 
-    async fn sample(&self, publish: impl Fn(&[Member], &[Event], Option<&Frame>)) {
+    async fn sample(
+        &self,
+        is_watched: impl Fn() -> bool,
+        publish: impl Fn(&[Member], &[Event], Option<&Frame>),
+    ) {
         let (node, started) = (&self.node, Instant::now());
         let (mut frames, mut detector) = (Frames::default(), EventDetector::default());
-        let mut pending = PendingInspections::default();
+        let mut reports = Reports::new(&node.inspector);
+        let mut last: Option<(u64, Frame)> = None;
         let mut leaders = node.replica.leader_watch();
         let mut ticks = node.replica.ticker().interval(TICK);
         restored::log(node);
@@ -131,22 +144,35 @@ impl Monitor {
                 () = leaders.changed(10 * TICK) => false,
             };
             let (asked, now) = (Instant::now(), node.replica.unix_ms());
-            frames.set_members(node.replica.members());
             // Observe this member before waiting for the others, so that it doesn't seem to be ahead of those that
             // answer quickly.
-            let mut seen = vec![node.inspector.observe_self()];
-            seen.extend(node.inspector.ask_others(&mut pending, REPORT_WAIT).await);
+            let mut seen = vec![reports.own()];
+            // `doctor` subscribes to `latest` while it waits. A finding is logged only if polls confirm it.
+            let polls = !is_due
+                || self.latest.receiver_count() > 0
+                || is_watched()
+                || reports.are_outdated()
+                || self.journal.lock().has_suspicion();
+            if let Some((built, frame)) = &mut last
+                && !polls
+                && reports.are_still()
+                && self.journal.lock().is_empty()
+                && now.abs_diff(*built) < STILL_INTERVAL_MS
+            {
+                // Repeat the frame, for the charts of a page that is opened later.
+                (frame.t, frame.measured) = (now, if frame.measured == 0 { 0 } else { now });
+                publish(frames.members(), &[], Some(frame));
+                continue;
+            }
+            seen.extend(match polls {
+                true => reports.poll().await,
+                false => reports.shared(),
+            });
+            self.own.note_certificates(&seen);
+            frames.set_members(node.replica.members());
             let mut frame = frames.next(now, &seen);
             let members = frames.members();
-            frame.archive = ArchiveState::of(node);
-            frame.full_prefixes = node.replica.with_quotas(|quotas| {
-                let full = || quotas.iter().filter(|it| it.is_nearly_full());
-                Some((full().count(), full().map(Quota::percent).max()?))
-            });
-            frame.upgrade = Some(node.upgrade.status());
-            frame.origin = node.replica.history_root().map(id_text);
-            assess(&mut frame, members);
-            restored::announce(node, &mut frame.verdict);
+            self.complete(&mut frame, members);
             let events = detector.read(&frame, members);
             for event in &events {
                 self.remember(now, &event.text, &event.detail);
@@ -163,9 +189,27 @@ impl Monitor {
                 &self.addresses,
                 advice,
             );
-            self.latest.send_replace(Latest::new(report, &frame, asked));
-            sleep_until(asked + GAP_MIN).await;
+            let latest = Latest::new(report, &frame, asked, polls);
+            self.latest.send_replace(latest);
+            last = Some((now, frame));
+            if polls {
+                sleep_until(asked + GAP_MIN).await;
+            }
         }
+    }
+
+    /// Adds what only this member knows, and the verdict.
+    fn complete(&self, frame: &mut Frame, members: &[Member]) {
+        let node = &self.node;
+        frame.archive = ArchiveState::of(node);
+        frame.full_prefixes = node.replica.with_quotas(|quotas| {
+            let full = || quotas.iter().filter(|it| it.is_nearly_full());
+            Some((full().count(), full().map(Quota::percent).max()?))
+        });
+        frame.upgrade = Some(node.upgrade.status());
+        frame.origin = node.replica.history_root().map(id_text);
+        assess(frame, members);
+        restored::announce(node, &mut frame.verdict);
     }
 
     fn log_findings(&self, frame: &Frame, members: &[Member]) {

@@ -9,7 +9,8 @@ use quorate_base::config::Config;
 use quorate_base::connections::{Connections, Usage};
 use quorate_base::env::{Env, Network, Worker, network_dns};
 use quorate_base::tls::{ClientTls, Expiries, LiveTrust, OwnCertificate, ServerTls};
-use quorate_node::Node;
+use quorate_base::types::NodeId;
+use quorate_node::{Node, Observation};
 use quorate_proto::peer::{
     Condition, ConnectionHolder, ConnectionUsage, ExpiringCertificate, FailedHandshake,
     RevocationReport,
@@ -19,12 +20,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 const EXPIRY_WARNING_MS: u64 = 30 * 86_400_000;
-const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
+const FILES_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
-const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(5);
+/// The time between handshakes that all succeed, while no member's certificates change.
+const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(60);
 /// Limits the handshakes that any number of clients can cause.
 const HANDSHAKE_GAP_MIN: Duration = Duration::from_millis(200);
 /// How long a diagnosis waits for new handshakes.
@@ -103,6 +106,9 @@ impl Certificates {
     }
 }
 
+/// A member's start time and the version of its peer certificates, if it reports that.
+type Version = Option<(u64, u64)>;
+
 pub(super) struct SelfCheck {
     settings: Vec<String>,
     /// `None` if there are no files to check. They are read on the worker, because their disk can hang.
@@ -116,6 +122,7 @@ pub(super) struct SelfCheck {
     peer_network: Option<Arc<dyn Network>>,
     rehearsal: watch::Sender<Rehearsal>,
     wants_rehearsal: Notify,
+    versions: Mutex<Vec<(NodeId, Version)>>,
     process: Process,
 }
 
@@ -143,6 +150,7 @@ impl SelfCheck {
                 .map(|(_, calls)| calls.over(env.network.clone())),
             rehearsal: watch::Sender::default(),
             wants_rehearsal: Notify::new(),
+            versions: Mutex::default(),
             process,
             certificates: Mutex::new(tls.read(env.clock.unix_ms())),
             worker: worker.transpose()?,
@@ -181,8 +189,31 @@ impl SelfCheck {
             restarts: runs::restarts(&self.process.runs, unix_ms),
             certificates,
             settings: self.settings.clone(),
+            peer_certificates: self.peer_version(),
             silent_name_servers: network_dns::silent_servers(),
             ..Condition::default()
+        }
+    }
+
+    fn peer_version(&self) -> Option<u64> {
+        let (port, calls) = self.tls.for_peers.as_ref()?;
+        Some(port.version() + calls.version())
+    }
+
+    /// Tries new handshakes if a member has started, or has loaded other certificates.
+    pub(super) fn note_certificates(&self, seen: &[Observation]) {
+        let version = |it: &Observation| {
+            let report = it.response.as_ref()?;
+            Some((
+                report.started_ms,
+                report.condition.as_ref()?.peer_certificates?,
+            ))
+        };
+        let versions = Vec::from_iter(seen.iter().map(|it| (it.member, version(it))));
+        let mut known = self.versions.lock();
+        if self.peer_network.is_some() && *known != versions {
+            *known = versions;
+            self.wants_rehearsal.notify_one();
         }
     }
 
@@ -236,6 +267,8 @@ impl SelfCheck {
         let replica = &node.replica;
         let version = || self.tls.for_peers.as_ref().map_or(0, |it| it.1.version());
         let mut failed_rounds = 0_u32;
+        // When all peers last accepted a handshake, and the version of the certificates then.
+        let mut passed: Option<(Instant, Option<u64>)> = None;
         while let Some(worker) = &self.worker {
             let files = self.start_files.clone();
             let (begun, tls, unix_ms) = (Instant::now(), self.tls.clone(), replica.unix_ms());
@@ -250,11 +283,19 @@ impl SelfCheck {
             };
             *self.certificates.lock() = certificates;
             let mut peers = replica.members();
-            peers.retain(|it| it.id != replica.identity.member_id);
+            peers.retain(|it| node.peer_meters().is_watched(it.id));
             let tested = version();
+            let own = self.peer_version();
+            let is_known = passed
+                .is_some_and(|it| it.0.elapsed() < HANDSHAKE_INTERVAL && it.1 == own)
+                && self.versions.lock().iter().all(|it| it.1.is_some());
             let (accepted, failed_handshakes) = match &self.peer_network {
-                Some(network) => handshakes::check_all(network.as_ref(), &peers).await,
-                None => Default::default(),
+                Some(network) if !is_known => {
+                    let outcome = handshakes::check_all(network.as_ref(), &peers).await;
+                    passed = (outcome.0.len() == peers.len()).then_some((begun, own));
+                    outcome
+                }
+                _ => Default::default(),
             };
             // Links are also replaced once a peer has a new certificate. Otherwise revoking its old one, or removing the
             // old CA, would close them in the middle of calls.
@@ -274,16 +315,25 @@ impl SelfCheck {
             let pause = match failed_rounds {
                 // Check again soon, so that an error from a half-finished certificate renewal clears before it is
                 // logged.
-                1..=3 => CERTIFICATE_INTERVAL,
-                _ => HANDSHAKE_INTERVAL,
+                1..=3 => RETRY_INTERVAL,
+                _ => FILES_INTERVAL,
             };
             self.rehearsal.send_replace(Rehearsal {
                 begun: Some(begun),
                 certificate_errors,
                 failed_handshakes,
             });
-            sleep(HANDSHAKE_GAP_MIN).await;
-            timeout(pause, self.wants_rehearsal.notified()).await.ok();
+            let (earliest, next) = (
+                Instant::now() + HANDSHAKE_GAP_MIN,
+                replica.ticker().next(pause),
+            );
+            if timeout_at(next, self.wants_rehearsal.notified())
+                .await
+                .is_ok()
+            {
+                passed = None;
+                sleep_until(earliest).await;
+            }
         }
     }
 }

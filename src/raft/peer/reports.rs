@@ -35,6 +35,11 @@ impl Report {
         }
     }
 
+    /// The report as it arrived.
+    pub fn as_received(&self) -> &InspectResponse {
+        &self.response
+    }
+
     /// The report, with the member's clock advanced to the present.
     pub fn response(&self) -> InspectResponse {
         let mut response = self.response.clone();

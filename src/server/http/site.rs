@@ -100,15 +100,19 @@ impl Site {
     /// Diagnoses the cluster and updates the web page, until the member stops.
     pub async fn monitor(self) {
         let feed = self.inner.ui.as_ref().map(Ui::feed);
-        let monitoring = self.inner.monitor.run(|members, events, frame| {
-            if let Some(feed) = feed {
-                feed.publish_members(members);
-                events.iter().for_each(|event| feed.publish_event(event));
-                if let Some(frame) = frame {
-                    feed.publish_frame(frame);
+        let is_watched = || feed.is_some_and(|it| it.has_readers());
+        let monitoring = self
+            .inner
+            .monitor
+            .run(is_watched, |members, events, frame| {
+                if let Some(feed) = feed {
+                    feed.publish_members(members);
+                    events.iter().for_each(|event| feed.publish_event(event));
+                    if let Some(frame) = frame {
+                        feed.publish_frame(frame);
+                    }
                 }
-            }
-        });
+            });
         tokio::select! {
             () = self.inner.health.node.streams_end() => {}
             () = monitoring => {}
