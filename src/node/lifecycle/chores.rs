@@ -1,7 +1,8 @@
-//! The checks of the data directory, which the [table of checks](crate::upkeep) runs.
+//! The checks that are set up with consensus, and that the [table of checks](crate::upkeep) runs.
 
 use super::dir_watch::{DirWatch, Loss, LostFiles, LostSnapshot};
 use super::scrub::Scrubber;
+use crate::membership::Admission;
 use crate::schedule::{Check, Facts};
 use quorate_base::env::{Disk, Worker};
 use quorate_base::layout::Layout;
@@ -17,6 +18,7 @@ use tokio::sync::mpsc;
 pub(crate) struct Chores {
     pub(crate) scrubber: Scrubber,
     pub(crate) commit_notes: CommitNotes,
+    pub(crate) admission: Arc<Admission>,
     pub(super) directory: Option<DirWatch>,
     /// Stops the member.
     pub(super) lost: mpsc::Sender<Loss>,

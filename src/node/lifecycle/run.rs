@@ -17,7 +17,7 @@ use super::{evacuation, file_system, force_new_cluster, initial_check, new_addre
 use crate::availability::Relayed;
 use crate::compactor::Compactor;
 use crate::disk_budget::DiskBudget;
-use crate::membership::{Admission, PeerCalls, Reconfigurer, Rules, SpareCheck};
+use crate::membership::{Admission, PeerCalls, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
 use anyhow::Context;
 use quorate_base::config::Config;
@@ -344,7 +344,7 @@ impl OpenMember {
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
         let commit_notes = self.commit_notes(data_dir, &consensus);
         self.mark_bootstrapped(data_dir, &consensus).await?;
-        let reconfigurer = self.reconfigurer(&mut tasks, &consensus, &peers);
+        let (reconfigurer, admission) = self.reconfigurer(&consensus, &peers);
         let scrubber = self.scrubber(data_dir, &consensus, &snapshots, &peers, halt)?;
         let compactor = self.start_tasks(&mut tasks, &consensus, &reconfigurer, &snapshots)?;
         let report_links = self.peers.links.separate();
@@ -355,6 +355,7 @@ impl OpenMember {
             chores: Chores {
                 scrubber,
                 commit_notes,
+                admission,
                 directory: watch.clone(),
                 lost,
             },
@@ -657,10 +658,9 @@ impl OpenMember {
     /// Creates the leader's side of membership changes, and enables consensus calls on the peer port.
     fn reconfigurer(
         &self,
-        tasks: &mut TaskSet<()>,
         consensus: &Consensus,
         peers: &PeerService,
-    ) -> Reconfigurer {
+    ) -> (Reconfigurer, Arc<Admission>) {
         self.peers.pins.set_registry(consensus.downgrade());
         let rules = Rules {
             is_strict: self.config.strict_reconfig_check,
@@ -674,13 +674,12 @@ impl OpenMember {
         );
         let pins = self.peers.pins.clone();
         let admission = Admission::new(reconfigurer.clone(), self.config.clone(), pins);
-        tasks.spawn(admission.clone().run());
         let calls = PeerCalls {
             reconfigurer: reconfigurer.clone(),
-            admission,
+            admission: admission.clone(),
         };
         peers.set_consensus(consensus.clone(), Arc::new(calls));
-        reconfigurer
+        (reconfigurer, admission)
     }
 
     fn start_tasks(
@@ -691,7 +690,6 @@ impl OpenMember {
         snapshots: &Snapshots,
     ) -> anyhow::Result<Compactor> {
         tasks.spawn(reconfigurer.clone().promote_when_ready());
-        tasks.spawn(SpareCheck::new(reconfigurer.clone(), self.config.replace_after).run());
         tasks.spawn(self.peers.links.clone().keep_open());
         tasks.spawn(consensus.clone().sign_terms());
         let worker = self.env.threads.worker("compactor")?;

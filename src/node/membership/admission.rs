@@ -12,6 +12,7 @@ use super::member_id::new_member_id;
 use super::reconfigurer::{Attempt, Cause, Reconfigurer};
 use super::rules::{REPLICAS_MAX, Reconfiguration};
 use crate::Deployment;
+use crate::schedule::{self, Check};
 use aws_lc_rs::hmac;
 use parking_lot::Mutex;
 use quorate_base::config::{AllowJoin, Config, Secret, StatefulSet, check_peer_urls};
@@ -20,13 +21,12 @@ use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer::AdmitRequest;
 use quorate_proto::peer::admit_request::Kind;
-use quorate_raft::{Member, MemberNode, Pins, Stopwatch};
+use quorate_raft::{Member, MemberNode, Pins, Status};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a member must have been silent before a pod replaces it. A brief disconnection must not count.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 /// The same for a machine, if `--replace-after` is 0.
@@ -203,6 +203,15 @@ pub(crate) struct Admission {
     silences: Mutex<BTreeMap<NodeId, Duration>>,
 }
 
+impl Check for &Admission {
+    async fn check(&mut self, facts: &schedule::Facts) {
+        let is_pod = Deployment::of(&self.config).stateful_set().is_some();
+        if is_pod || self.config.allow_join != AllowJoin::No {
+            self.count_silences(&facts.status, facts.passed).await;
+        }
+    }
+}
+
 impl Admission {
     pub(crate) fn new(leader: Reconfigurer, config: Config, pins: Pins) -> Arc<Self> {
         Arc::new(Self {
@@ -213,19 +222,8 @@ impl Admission {
         })
     }
 
-    /// Runs until it is dropped.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let is_pod = Deployment::of(&self.config).stateful_set().is_some();
-        let mut stopwatch = Stopwatch::start(INTERVAL);
-        while is_pod || self.config.allow_join != AllowJoin::No {
-            self.leader.consensus.ticker().tick(INTERVAL).await;
-            self.check(stopwatch.lap()).await;
-        }
-    }
-
     /// Counts the silences, and removes a replica whose time is up.
-    async fn check(&self, passed: Duration) {
-        let status = self.leader.consensus.status();
+    async fn count_silences(&self, status: &Status, passed: Duration) {
         let before = std::mem::take(&mut *self.silences.lock());
         if status.leader != Some(status.id) {
             return;

@@ -3,11 +3,10 @@
 use super::reconfigurer::{Attempt, Reconfigurer};
 use super::rules::awaits_swap;
 use super::spares::{Health, Role, Seen, Spares};
+use crate::schedule::{Check, Facts};
 use quorate_base::types::NodeId;
-use quorate_raft::{Member, Status, Stopwatch};
+use quorate_raft::{Member, Status};
 use std::time::Duration;
-
-const INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct SpareCheck {
     leader: Reconfigurer,
@@ -27,17 +26,11 @@ impl SpareCheck {
             logged: None,
         }
     }
+}
 
-    pub(crate) async fn run(mut self) {
-        let mut stopwatch = Stopwatch::start(INTERVAL);
-        loop {
-            self.leader.consensus.ticker().tick(INTERVAL).await;
-            self.check(&self.leader.consensus.status(), stopwatch.lap())
-                .await;
-        }
-    }
-
-    async fn check(&mut self, status: &Status, passed: Duration) {
+impl Check for SpareCheck {
+    async fn check(&mut self, facts: &Facts) {
+        let (status, passed) = (&*facts.status, facts.passed);
         self.observed.take_if(|it| it.0 != status.term);
         // A leader without a quorum may be the one that is cut off, so its clocks stand still.
         if status.leader != Some(status.id) {
@@ -77,7 +70,9 @@ impl SpareCheck {
             tracing::warn!(voter = name(old.id), %reason, "cannot replace the failed voter yet");
         }
     }
+}
 
+impl SpareCheck {
     fn see(&self, status: &Status) -> Vec<Seen> {
         let (consensus, peers) = (&self.leader.consensus, self.leader.consensus.peers());
         let (members, added) = (consensus.members(), Vec::from_iter(status.added_voters()));

@@ -11,6 +11,7 @@ use super::stalled_leader::StalledLeader;
 use super::undo_space::UndoSpace;
 use super::{auto_compaction, undo_retention::Retention};
 use crate::lifecycle::{Chores, CopyCheck, Divergence, LostQuorum, RepairCheck};
+use crate::membership::SpareCheck;
 use crate::schedule::{self, PULSE, Row, SECOND};
 use crate::times::TimeKeeper;
 use crate::{Node, Running};
@@ -66,6 +67,9 @@ impl Upkeep {
             Row::new(TICK, SECOND, PreferredLeader::new(consensus)),
             Row::new(TICK, PULSE, Pauses::new(&node.replica.meters.paused_ms)),
             Row::new(SECOND, SECOND, LostQuorum::new(consensus, &node.membership.links, config)),
+            // Members that are gone
+            Row::new(2 * PULSE, 2 * PULSE, SpareCheck::new(node.membership.reconfigurer.clone(), config.replace_after)),
+            Row::new(SECOND, SECOND, &*chores.admission),
             Row::new(SECOND, SECOND, LostWaiters::new(node)),
             // The log and the state
             Row::new(TICK, SECOND, Housekeeping::new(node, config)),
