@@ -100,6 +100,55 @@ tests:
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing",severity="critical"}[1h])', eval_time: 20m}
 
+  - name: replicas count neither toward a majority nor against it
+    interval: 1m
+    input_series:
+      # Two of three voters are down, and two replicas are up.
+      - {series: 'up{job="quorate",instance="n1"}', values: 0x10}
+      - {series: 'up{job="quorate",instance="n2"}', values: 0x10}
+      - {series: 'up{job="quorate",instance="n3"}', values: 1x10}
+      - {series: 'up{job="quorate",instance="n4"}', values: 1x10}
+      - {series: 'up{job="quorate",instance="n5"}', values: 1x10}
+      - {series: 'quorate_voters{job="quorate",instance="n3"}', values: 3x10}
+      - {series: 'quorate_is_voter{job="quorate",instance="n3"}', values: 1x10}
+      - {series: 'quorate_is_voter{job="quorate",instance="n4"}', values: 0x10}
+      - {series: 'quorate_is_voter{job="quorate",instance="n5"}', values: 0x10}
+      # Three of five members have died one after another, and both replicas have become voters.
+      - {series: 'up{job="quorate:healed",instance="n1"}', values: 0x10}
+      - {series: 'up{job="quorate:healed",instance="n2"}', values: 0x10}
+      - {series: 'up{job="quorate:healed",instance="n3"}', values: 0x10}
+      - {series: 'up{job="quorate:healed",instance="n4"}', values: 1x10}
+      - {series: 'up{job="quorate:healed",instance="n5"}', values: 1x10}
+      - {series: 'quorate_voters{job="quorate:healed",instance="n4"}', values: 3x10}
+      - {series: 'quorate_is_voter{job="quorate:healed",instance="n4"}', values: 1x10}
+      - {series: 'quorate_is_voter{job="quorate:healed",instance="n5"}', values: 1x10}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorateMajorityDown
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations: {summary: "No majority of the members of quorate is responding. Check their machines and their logs."}
+
+  - name: a missing spare raises one alert, which says how many voters can fail
+    interval: 1m
+    input_series:
+      - {series: 'quorate_finding{job="quorate",instance="n1",kind="no-spare"}', values: 1x20}
+      - {series: 'quorate_tolerated_failures_in_turn{job="quorate",instance="n1"}', values: 1x20}
+      - {series: 'quorate_tolerated_failures_in_turn{job="quorate",instance="n4"}', values: 0x20}
+      - {series: 'quorate_finding{job="quorate:b",instance="n1",kind="no-spare"}', values: 0x20}
+      - {series: 'quorate_tolerated_failures_in_turn{job="quorate:b",instance="n1"}', values: 1x20}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: QuorateNoSpare}
+      - {eval_time: 15m, alertname: QuorateNeedsAttention}
+      - eval_time: 15m
+        alertname: QuorateNoSpare
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations:
+              summary: >-
+                No replica of quorate is ready to take a vote. The cluster can lose 1 more of its voters, at once or one after
+                another. Add a machine.
+
   - name: vanished targets are critical for an hour, and a vanished cluster is a warning for a day
     interval: 1m
     input_series:

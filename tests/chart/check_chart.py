@@ -300,7 +300,8 @@ def faults_of_alerts(helm: str, chart: str) -> Iterator[str]:
     if f"< {168 * 3600}" not in rules:
         yield "the alerts ignore archive.keep"
     general = [rule["expr"] for rule in only(objects, "PrometheusRule")["spec"]["groups"][0]["rules"]]
-    if sorted(expr[-1] for expr in general if "quorate_finding" + pods_of_release[:-1] in expr) != ["1", "2", "3"]:
+    # QuorateNoSpare ends in "> 0".
+    if sorted(expr[-1] for expr in general if "quorate_finding" + pods_of_release[:-1] in expr) != ["0", "1", "2", "3"]:
         yield "not every severity of a finding has an alert"
     alerts = [rule for group in only(objects, "PrometheusRule")["spec"]["groups"] for rule in group["rules"]]
     shipped = re.findall(r"- alert: (\w+)", pathlib.Path(chart, "files/alerts.yaml").read_text())
@@ -310,7 +311,7 @@ def faults_of_alerts(helm: str, chart: str) -> Iterator[str]:
         if pods_of_release[:-1] not in rule["expr"] or "job=" in rule["expr"]:
             yield f"{rule['alert']} does not select the pods of this release"
     # A series without the selector would count the members of other releases.
-    unselected = rf"\b(up|quorate_voters|etcd_network_known_peers)\b(?!{re.escape(pods_of_release)})"
+    unselected = rf"\b(up|quorate_voters|quorate_is_voter|etcd_network_known_peers)\b(?!{re.escape(pods_of_release)})"
     if re.search(unselected, " ".join(general)):
         yield "an alert counts targets outside this release"
 

@@ -118,6 +118,73 @@ async fn lost_leader_shows_in_the_diagnosis_the_log_and_the_metrics_until_it_is_
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn moved_vote_and_missing_spare_show_in_the_diagnosis_and_the_metrics() {
+    let program = || {
+        let mut program = serve();
+        program.args(["--allow-unproven-join", "--replace-after=5s"]);
+        program
+    };
+    let (mut voters, _) = Server::three(program);
+    let join = format!("--join={}", voters[0].place.peer_url);
+    let replica = Server::spawn(program(), Place::new(), &["--name=r", &join]);
+    let has_metrics = async |member: &Server, lines: &[&str]| {
+        let has_all = |page: String| {
+            lines
+                .iter()
+                .all(|line| page.contains(&format!("\nquorate_{line}\n")))
+        };
+        eventually("the metrics", async || {
+            has_all(member.page("/metrics")).then_some(())
+        })
+        .await;
+    };
+    let healthy = "All 3 voters and the replica are healthy. You can lose any one at once, or 2 one after another.";
+    replica.becomes_ready();
+    for member in voters.iter().chain([&replica]) {
+        let (report, code) = wait_for(doctor(member), |it| it["headline"] == healthy).await;
+        assert_eq!(
+            (code, &report["members"][3]["role"]),
+            (0, &json!("replica"))
+        );
+        assert_eq!(report["can_lose"], json!({"at_once": 1, "in_turn": 2}));
+    }
+    let tolerated = [
+        "tolerated_failures_at_once 1",
+        "tolerated_failures_in_turn 2",
+    ];
+    has_metrics(&voters[0], &tolerated).await;
+    has_metrics(&replica, &["voters 3", "replicas 1", "is_voter 0"]).await;
+
+    voters[1].kill();
+    let has_moved =
+        |it: &Value| finding(it, "no-spare").is_some() && it["status"] == "Needs attention";
+    let (report, code) = wait_for(doctor(&voters[0]), has_moved).await;
+    let down = finding(&report, "member-down").unwrap();
+    assert_eq!((code, &down["members"]), (2, &json!(["n1"])));
+    assert!(
+        down["evidence"]
+            .as_str()
+            .unwrap()
+            .ends_with("n1's vote has moved to r."),
+        "{down}"
+    );
+    let text = String::from_utf8(doctor(&voters[0]).output().unwrap().stdout).unwrap();
+    assert!(
+        text.contains("\nn1's vote moved to r at ") && text.contains(", because n1 had failed.\n"),
+        "{text}"
+    );
+    has_metrics(&replica, &["voters 3", "replicas 1", "is_voter 1"]).await;
+    let after = [
+        "tolerated_failures_at_once 1",
+        "tolerated_failures_in_turn 1",
+        r#"finding{kind="member-down"} 1"#,
+        r#"finding{kind="no-spare"} 1"#,
+    ];
+    has_metrics(&voters[0], &after).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn lost_quorum_is_diagnosed_although_logins_fail() {
     let (mut members, _) = Server::three(with_quick_passwords);
     enable_auth(&members[0]);

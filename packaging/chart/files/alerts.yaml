@@ -4,12 +4,15 @@ groups:
   - name: quorate
     rules:
       # Other programs have the metrics of the first five rules too, so these rules select the job by its name.
-      # This rule needs no living member. Its second clause keeps learners and removed members from counting against the majority.
+      # This rule needs no living member. Replicas and learners that are up don't count toward the majority. The second clause keeps
+      # those that are down, and removed members, from counting against it.
       - alert: QuorateMajorityDown
         expr: >-
-          2 * sum by (namespace, job) (up{job=~"quorate(:.+)?"}) <= count by (namespace, job) (up{job=~"quorate(:.+)?"})
+          2 * sum by (namespace, job) (up{job=~"quorate(:.+)?"} unless on (namespace, job, instance) quorate_is_voter{job=~"quorate(:.+)?"} == 0)
+          <= count by (namespace, job) (up{job=~"quorate(:.+)?"} unless on (namespace, job, instance) quorate_is_voter{job=~"quorate(:.+)?"} == 0)
           unless
-          2 * sum by (namespace, job) (up{job=~"quorate(:.+)?"}) > max by (namespace, job) (quorate_voters{job=~"quorate(:.+)?"})
+          2 * sum by (namespace, job) (up{job=~"quorate(:.+)?"} unless on (namespace, job, instance) quorate_is_voter{job=~"quorate(:.+)?"} == 0)
+          > max by (namespace, job) (quorate_voters{job=~"quorate(:.+)?"})
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -63,8 +66,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has lost redundancy: {{ $labels.kind }}. Run `quorate doctor`."
+      # A member that is cut off reports no tolerance at all, so the highest value counts.
+      - alert: QuorateNoSpare
+        expr: >-
+          max by (namespace, job) (quorate_tolerated_failures_in_turn{job=~"quorate(:.+)?"})
+          and on (namespace, job) quorate_finding{kind="no-spare"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            No replica of {{ $labels.job }} is ready to take a vote. The cluster can lose {{ $value }} more of its voters, at once or
+            one after another. Add a machine.
       - alert: QuorateNeedsAttention
-        expr: max by (namespace, job, kind) (quorate_finding{kind!~"archive-.*"}) == 1
+        expr: max by (namespace, job, kind) (quorate_finding{kind!~"archive-.*|no-spare"}) == 1
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -87,7 +87,7 @@ impl EventDetector {
         }
         self.leaders(&before, frame, &name, &mut events);
         alarms(&before, frame, &name, &mut events);
-        joined(frame.t, &members_before, members, &mut events);
+        membership(frame.t, &members_before, members, &mut events);
         events
     }
 
@@ -275,22 +275,57 @@ fn alarms(before: &Frame, now: &Frame, name: &impl Fn(NodeId) -> String, events:
     }
 }
 
-fn joined(t: u64, before: &[Member], now: &[Member], events: &mut Vec<Event>) {
-    let mut report = |text| events.push(Event::new(t, "members", text));
+fn role_of(member: &Member) -> &'static str {
+    match (member.is_replica, member.is_learner) {
+        (true, _) => "replica",
+        (false, true) => "learner",
+        (false, false) => "voter",
+    }
+}
+
+fn membership(t: u64, before: &[Member], now: &[Member], events: &mut Vec<Event>) {
+    let event = |text| Event::new(t, "members", text);
+    let find = |id| before.iter().find(|known| known.id == id);
+    let mut moves = Vec::new();
     for member in now {
-        let name = member.label();
-        match before.iter().find(|known| known.id == member.id) {
-            None if member.is_learner => report(format!("{name} was added as a learner")),
-            None => report(format!("{name} was added")),
-            Some(known) if known.is_learner && !member.is_learner => {
-                report(format!("{name} was promoted to voter"));
-            }
-            Some(_) => {}
+        let vote = member.lost_vote.as_ref();
+        if let Some(vote) =
+            vote.filter(|_| find(member.id).is_some_and(|it| it.lost_vote != member.lost_vote))
+        {
+            let (from, to) = (member.label(), name_of(now, before, vote.to));
+            let why = if vote.is_automatic {
+                "had failed, and "
+            } else {
+                ""
+            };
+            events.push(Event {
+                mark: format!("{to} votes"),
+                ..event(format!("{from}'s vote moved to {to}"))
+                    .explained(format!("{from} {why}is now a replica."))
+            });
+            moves.extend([member.id, vote.to]);
         }
+    }
+    for member in now.iter().filter(|it| !moves.contains(&it.id)) {
+        let (name, role) = (&member.name, role_of(member));
+        // A member has no name until it has started.
+        events.push(event(match find(member.id) {
+            None if name.is_empty() => {
+                format!("A {role} was added at {}", member.peer_urls.join(", "))
+            }
+            known if !name.is_empty() && known.is_none_or(|it| it.name.is_empty()) => {
+                format!("{name} joined as a {role}")
+            }
+            Some(known) if role_of(known) != role && role == "voter" => {
+                format!("{} was promoted to voter", member.label())
+            }
+            Some(known) if role_of(known) != role => format!("{} became a {role}", member.label()),
+            _ => continue,
+        }));
     }
     for member in before {
         if now.iter().all(|known| known.id != member.id) {
-            report(format!("{} was removed", member.label()));
+            events.push(event(format!("{} was removed", member.label())));
         }
     }
 }
@@ -375,7 +410,7 @@ mod tests {
             "leader: n2 was elected leader (term 7)",
             "healed: n1 is responding again",
             "healed: n1 discarded 3 uncommitted entries",
-            "members: n3 was added",
+            "members: n3 joined as a voter",
             "alarm: NOSPACE alarm raised on n2",
             "members: n1 was removed",
             "alarm: NOSPACE alarm cleared on n2",

@@ -82,6 +82,8 @@ pub struct Frame {
     /// Whether the leader has a majority.
     pub serves: bool,
     pub margin: Margin,
+    /// How many voters can fail one after another, because replicas take their votes. At least `margin.spare`.
+    pub in_turn: usize,
     /// The outage that has just ended. Only `quorate dev` sees all members often enough to time one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage: Option<Outage>,
@@ -117,8 +119,8 @@ pub struct Controls {
 pub struct MemberState {
     #[serde(serialize_with = "hex")]
     pub id: NodeId,
-    /// `leader`, `follower`, `candidate`, `learner`, `starting` or `silent`. A leader that is partitioned can still
-    /// report `leader`.
+    /// `leader`, `follower`, `candidate`, `learner`, `replica`, `starting` or `silent`. A leader that is partitioned
+    /// can still report `leader`. `quorate dev` also knows `paused`, `killed` and `destroyed`.
     pub role: &'static str,
     pub term: u64,
     /// The index up to which its log matches the leader's.
@@ -149,7 +151,7 @@ pub struct MemberState {
 
 /// Whether the member responds to the observer, and takes part in consensus.
 pub(crate) fn runs(state: &MemberState) -> bool {
-    !["silent", "starting", "killed", "paused"].contains(&state.role)
+    !["silent", "starting", "killed", "paused", "destroyed"].contains(&state.role)
 }
 
 /// The facts about a member that only the diagnosis needs.
@@ -157,6 +159,7 @@ pub(crate) fn runs(state: &MemberState) -> bool {
 pub struct Evidence {
     /// An added member has no vote until it has caught up, even if it isn't a learner.
     pub votes: bool,
+    pub is_replica: bool,
     /// It was added, and has not applied anything yet. So it doesn't know the other members either.
     pub is_empty: bool,
     /// When it last began to respond.

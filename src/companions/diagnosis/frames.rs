@@ -44,6 +44,7 @@ struct Tracked {
     responds_since: u64,
     reported: u64,
     votes: bool,
+    is_replica: bool,
     round_trip: Option<Duration>,
     clock_offset_ms: Option<i64>,
     /// The start time of the current measuring interval, and the member's report at that time.
@@ -191,11 +192,14 @@ impl Frames {
 
     /// The newest term for which a responding member names a leader, and that leader.
     fn leadership(&self) -> Option<(u64, NodeId)> {
-        let claims = Vec::from_iter(self.live_reports().filter_map(claims::leadership));
-        let newest = *claims.iter().max()?;
+        let newest = self.live_reports().filter_map(claims::leadership).max()?;
         // Accept a term below the last leader's only if a majority reports it, as after a return to an older history.
         // Otherwise it comes from a deposed leader that has woken up.
-        let agreeing = claims.iter().filter(|it| **it == newest).count();
+        let is_voter = |id| self.members.iter().any(|it| it.id == id && !it.is_learner);
+        let agrees = |it: &&InspectResponse| {
+            is_voter(it.member_id) && claims::leadership(it) == Some(newest)
+        };
+        let agreeing = self.live_reports().filter(agrees).count();
         let voters = self.members.iter().filter(|it| !it.is_learner).count();
         (newest.0 >= self.leader.1 || 2 * agreeing > voters).then_some(newest)
     }
@@ -208,7 +212,8 @@ impl Frames {
     fn note_votes(&mut self, head: &InspectResponse) {
         for member in &self.members {
             let votes = !member.is_learner && !head.learners.contains(&member.id);
-            self.known.entry(member.id).or_default().votes = votes;
+            let known = self.known.entry(member.id).or_default();
+            (known.votes, known.is_replica) = (votes, member.is_replica);
         }
     }
 
@@ -386,6 +391,8 @@ impl Tracked {
                 _ if is_silent => "silent",
                 "leader" => "leader",
                 "candidate" => "candidate",
+                // A member that has lost its vote while it was away still calls itself a follower.
+                "learner" | "follower" if self.is_replica => "replica",
                 "learner" => "learner",
                 "follower" => "follower",
                 "starting" => "starting",
@@ -408,6 +415,7 @@ impl Tracked {
             stalled: self.progress.stalled_since(t),
             evidence: Evidence {
                 votes: self.votes,
+                is_replica: self.is_replica,
                 is_empty: !self.votes && report.applied.is_none(),
                 reported: self.reported,
                 responds_since: self.responds_since,

@@ -334,6 +334,17 @@ impl Monitor {
                 severity.map_or(0, |it| it as u8 + 1),
             );
         }
+        let can_lose = self.latest.borrow().report.can_lose.unwrap_or_default();
+        page.gauge(
+            "quorate_tolerated_failures_at_once",
+            "How many more voters can fail at the same time without stopping writes.",
+            can_lose.at_once,
+        );
+        page.gauge(
+            "quorate_tolerated_failures_in_turn",
+            "How many more voters can fail one after another, if a replica takes each vote in between.",
+            can_lose.in_turn,
+        );
         let name = "quorate_certificate_expiry_timestamp_seconds";
         let certificates = self.own.certificates();
         if !certificates.is_empty() {

@@ -23,10 +23,30 @@ pub struct Report {
     pub term: u64,
     #[serde(flatten)]
     pub verdict: Verdict,
+    /// `None` without a quorum, and from 0.2.0.
+    pub can_lose: Option<CanLose>,
     /// Sorted by name.
     pub members: Vec<MemberRow>,
     pub advice: Vec<Advice>,
     pub upgrade: Option<UpgradeStatus>,
+}
+
+/// How many voters can fail without stopping writes.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CanLose {
+    pub at_once: usize,
+    /// If each vote has time to move to a replica.
+    pub in_turn: usize,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MovedVote {
+    /// The name of the member that got it.
+    pub to: String,
+    pub time: String,
+    pub is_automatic: bool,
 }
 
 /// The optional fields are `None` for a member that doesn't respond.
@@ -38,6 +58,9 @@ pub struct MemberRow {
     /// `healthy`, `unknown` without a recent report, or a word or two for what is wrong.
     pub state: String,
     pub votes: bool,
+    pub is_replica: bool,
+    /// Set if it is a replica whose vote has moved to another member, whether or not it responds.
+    pub moved_vote: Option<MovedVote>,
     pub role: Option<String>,
     pub revision: Option<i64>,
     pub sync_p99_ms: Option<f64>,
@@ -71,6 +94,16 @@ fn revocations(state: &MemberState) -> Option<BTreeMap<String, Vec<ListDigest>>>
     )
 }
 
+fn moved_vote(member: &Member, members: &[Member]) -> Option<MovedVote> {
+    let vote = member.lost_vote.filter(|_| member.is_replica)?;
+    let heir = members.iter().find(|it| it.id == vote.to);
+    Some(MovedVote {
+        to: heir.map_or_else(|| HexId(vote.to).to_string(), Member::label),
+        time: time_text(vote.at_ms),
+        is_automatic: vote.is_automatic,
+    })
+}
+
 impl Report {
     /// A copy whose evidence names clients.
     pub(super) fn for_root(&self) -> Self {
@@ -101,6 +134,8 @@ impl Report {
                 id: HexId(member.id).to_string(),
                 state: trouble.map_or("healthy", String::as_str).to_owned(),
                 votes: state.evidence.votes,
+                is_replica: member.is_replica,
+                moved_vote: moved_vote(member, members),
                 role: (state.silent == 0).then(|| role.to_owned()),
                 revision: details.map(|_| state.evidence.revision),
                 started_ms: details.map(|it| it.started).filter(|it| *it > 0),
@@ -132,6 +167,10 @@ impl Report {
             addresses: addresses.to_vec(),
             term: frame.term,
             verdict: frame.verdict.clone(),
+            can_lose: frame.margin.spare.map(|at_once| CanLose {
+                at_once,
+                in_turn: frame.in_turn,
+            }),
             members,
             advice,
             upgrade: frame.upgrade.clone(),

@@ -1,6 +1,9 @@
 //! The settings that members compare with each other, and those that go into a bug report.
 
 use quorate_base::config::{Archive, AuthToken, AutoCompaction, Config, duration_text};
+use std::time::Duration;
+
+const REPLACE_AFTER: &str = "replace-after";
 
 /// The flags that should be equal on all members, as `NAME=VALUE`. Those with their default value are left out.
 pub(super) fn compared(config: &Config) -> Vec<String> {
@@ -13,8 +16,18 @@ pub(super) fn compared(config: &Config) -> Vec<String> {
         .collect()
 }
 
+/// The value of `--replace-after` in a result of [`compared`]. `None` if it turns the replacement off.
+pub(super) fn replace_after(compared: &[String]) -> Option<String> {
+    let mut pairs = compared.iter().filter_map(|it| it.split_once('='));
+    let value = match pairs.find(|it| it.0 == REPLACE_AFTER) {
+        Some((_, value)) => value.to_owned(),
+        None => duration_text(Config::default().replace_after),
+    };
+    (value != duration_text(Duration::ZERO)).then_some(value)
+}
+
 /// If these differ, the cluster's behavior depends on which member leads, or on which one a client calls.
-fn cluster_wide(config: &Config) -> [(&'static str, String); 10] {
+fn cluster_wide(config: &Config) -> [(&'static str, String); 11] {
     let compaction = match config.auto_compaction {
         AutoCompaction::Off => "0".to_owned(),
         AutoCompaction::Periodic(period) => duration_text(period),
@@ -52,6 +65,7 @@ fn cluster_wide(config: &Config) -> [(&'static str, String); 10] {
             config.client_tls.client_cert_auth.to_string(),
         ),
         ("archive", archive),
+        (REPLACE_AFTER, duration_text(config.replace_after)),
     ]
 }
 

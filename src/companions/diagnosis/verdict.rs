@@ -44,6 +44,7 @@ kinds! {
     NoLeader "no-leader",
     MemberStalled "member-stalled",
     MemberBehind "member-behind",
+    NoSpare "no-spare",
     NameServerSilent "name-server-silent",
     ClocksDiffer "clocks-differ",
     CertificateExpiring "certificate-expiring",

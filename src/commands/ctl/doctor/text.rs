@@ -33,6 +33,7 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], target: 
         let table = table(&report.members);
         lines.push(String::new());
         lines.extend(table.lines().map(str::to_owned));
+        lines.extend(report.members.iter().filter_map(moved_vote));
         lines.extend(report.upgrade.iter().map(|it| it.summary.clone()));
         lines.push(format!(
             "As seen by {} ({endpoint}) of cluster {} at {}, in term {}.",
@@ -64,6 +65,18 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], target: 
         .collect()
 }
 
+fn moved_vote(member: &MemberRow) -> Option<String> {
+    let (name, vote) = (&member.name, member.moved_vote.as_ref()?);
+    let why = match vote.is_automatic {
+        true => format!("because {name} had failed"),
+        false => "on request".to_owned(),
+    };
+    Some(format!(
+        "{name}'s vote moved to {} at {}, {why}.",
+        vote.to, vote.time
+    ))
+}
+
 fn table(members: &[MemberRow]) -> String {
     let titles = [
         "MEMBER", "ID", "STATE", "ROLE", "PRIORITY", "REVISION", "SYNC P99", "SIZE", "FREE",
@@ -82,6 +95,7 @@ fn row(member: &MemberRow, has_priorities: bool) -> [String; 10] {
         member
             .role
             .clone()
+            .or_else(|| member.is_replica.then(|| "replica".to_owned()))
             .or_else(|| (!member.votes).then(|| "no vote".to_owned())),
         // An empty column is left out.
         match has_priorities {

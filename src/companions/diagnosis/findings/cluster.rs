@@ -76,6 +76,11 @@ pub(super) fn loses_large_packets(from: &MemberState, to: &MemberState) -> bool 
     condition(from).is_some_and(|it| it.losing_large_packets.contains(&to.id))
 }
 
+/// Whether these members depend on a link between them. Members without a vote don't call each other.
+pub(super) fn are_peers(a: &MemberState, b: &MemberState) -> bool {
+    a.evidence.votes || b.evidence.votes
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct Cluster<'a> {
     pub(super) frame: &'a Frame,
@@ -141,6 +146,8 @@ impl<'a> Cluster<'a> {
     pub(super) fn is_up(self, state: &MemberState) -> bool {
         let hears = |other: &MemberState| {
             condition(other).is_some()
+                // Only the leader calls a member that has no vote.
+                && (state.evidence.votes || other.id == self.frame.leader)
                 && !other.evidence.is_empty
                 && self.since(other.evidence.responds_since) >= SETTLED_MS
                 && failure(other, state).is_none_or(|it| it.is_heard)
@@ -168,16 +175,34 @@ impl<'a> Cluster<'a> {
         self.votes(|other| self.are_linked(state, other))
     }
 
+    /// The most votes that any voter could get.
+    pub(super) fn most_votes(self) -> usize {
+        let voters = self.frame.of.iter().filter(|it| it.evidence.votes);
+        voters.map(|it| self.votes_around(it)).max().unwrap_or(0)
+    }
+
     /// The leader, if it has a majority.
     pub(super) fn leader(self) -> Option<&'a MemberState> {
         let leader = self.frame.of.iter().find(|it| it.id == self.frame.leader)?;
         (self.votes_around(leader) >= self.majority()).then_some(leader)
     }
 
+    /// Whether a replica's silence proves nothing. Its reports come through the leader, so they stop during an election.
+    pub(super) fn is_out_of_sight(self, state: &MemberState) -> bool {
+        let is_silent = state.evidence.is_replica && state.silent != 0 && !self.is_dev();
+        is_silent && (self.leader().is_none() || self.since(state.silent) < SETTLED_MS)
+    }
+
     pub(super) fn trouble(self, state: &MemberState) -> Option<Trouble> {
         let leader = self.leader();
+        if self.is_out_of_sight(state) {
+            return None;
+        }
         let is_cut_off = leader.is_some_and(|leader| !self.are_linked(leader, state));
-        let is_alone = || self.having(|other| self.are_linked(state, other)).len() == 1;
+        let is_alone = || {
+            let mut others = self.frame.of.iter().filter(|it| it.id != state.id);
+            !others.any(|other| are_peers(state, other) && self.are_linked(state, other))
+        };
         if !self.is_up(state) || (self.is_dev() && is_cut_off && is_alone()) {
             return Some(Trouble::Down);
         }

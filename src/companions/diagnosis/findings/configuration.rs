@@ -69,12 +69,11 @@ pub(super) fn expired_certificate(cluster: Cluster<'_>) -> Option<Finding> {
         ));
     }
     evidence.push("Open connections keep working, but new ones fail.".to_owned());
-    let has_quorum = cluster
-        .frame
-        .of
+    let has_quorum = cluster.most_votes() >= cluster.majority();
+    let serving = cluster.having(|it| it.evidence.votes || it.evidence.is_replica);
+    let admits_clients = serving
         .iter()
-        .any(|it| cluster.votes_around(it) >= cluster.majority());
-    let admits_clients = cluster.votes(|it| cluster.is_up(it) && !reports(it, false)) > 0;
+        .any(|it| cluster.is_up(it) && !reports(it, false));
     let severity = match admits_clients && (has_quorum || !is_for_peers) {
         true => Severity::Degraded,
         false => Severity::Critical,

@@ -2,11 +2,11 @@
 
 use super::cluster::{Cluster, REPORT_AGE_MS_MAX, Trouble, condition, failure, link, runs};
 use super::damage::is_repairing;
+use super::spares;
 use crate::frame::MemberState;
 use crate::histories::is_other_history;
 use crate::text::{agreeing, duration_text};
 use crate::verdict::{Finding, Kind, Severity};
-use quorate_base::types::HexId;
 
 /// After this long, a member may need replacing.
 const LONG_DOWN_MS: u64 = 60_000;
@@ -24,14 +24,15 @@ pub(super) fn leaderless(cluster: Cluster<'_>) -> Option<Finding> {
     } else {
         cluster.since(frame.leaderless)
     };
-    let Some(most) = frame.of.iter().map(|it| cluster.votes_around(it)).max() else {
+    if frame.of.is_empty() {
         return Some(Finding {
             headline: "This member is joining, and doesn't know the others yet.".to_owned(),
             evidence: "It has not yet applied any data from a leader. Copying a large state can take minutes.".to_owned(),
             next: "Run `quorate doctor` on another member.".to_owned(),
             ..cluster.finding(Kind::MemberBehind, Severity::Degraded, &[])
         });
-    };
+    }
+    let most = cluster.most_votes();
     let rejections = errors(cluster, &cluster.having(|it| it.evidence.votes));
     Some(if most < cluster.majority() {
         no_quorum(cluster, most, waited)
@@ -177,15 +178,22 @@ pub(super) fn stopped(cluster: Cluster<'_>) -> Option<Finding> {
     let mut stopped = cluster.with_trouble(Trouble::Down);
     stopped.retain(|it| has_stopped(cluster, it));
     stopped.first()?;
+    let mut evidence = spares::votes_of(cluster, &stopped);
+    let mut when = "";
+    if stopped.iter().any(|it| !it.evidence.is_replica) {
+        evidence.push(
+            "Nothing has failed, but a stopped member doesn't count toward the quorum.".to_owned(),
+        );
+        when = " before you stop another member";
+    }
     Some(Finding {
         headline: format!(
             "{} stopped cleanly.",
             cluster.subject(&stopped, "was", "were")
         ),
-        evidence: "Nothing has failed, but a stopped member doesn't count toward the quorum."
-            .to_owned(),
+        evidence: evidence.join(" "),
         next: format!(
-            "Start {} again before you stop another member. If a member won't start, run `quorate doctor --data-dir DIR` on its machine.",
+            "Start {} again{when}. If a member won't start, run `quorate doctor --data-dir DIR` on its machine.",
             cluster.names(&stopped)
         ),
         ..cluster.fault(Kind::MemberStopped, &stopped)
@@ -238,19 +246,18 @@ pub(super) fn down(cluster: Cluster<'_>) -> Option<Finding> {
                 "{check} If a member won't start, run `quorate doctor --data-dir DIR` on its machine."
             ),
         },
-        evidence,
+        evidence: {
+            let mut sentences = vec![evidence];
+            sentences.extend(spares::votes_of(cluster, &down));
+            sentences.extend(spares::takeover(cluster, &down));
+            sentences.join(" ").trim_start().to_owned()
+        },
         ..cluster.fault(Kind::MemberDown, &down)
     };
     if absent >= LONG_DOWN_MS && cluster.leader().is_some() && !cluster.is_dev() {
-        finding.steps = vec![
-            "A member catches up on its own when it comes back.".to_owned(),
-            "If its machine is gone for good, remove the member first, and then add a new one."
-                .to_owned(),
-        ];
-        finding.commands = down
-            .iter()
-            .map(|it| format!("member remove {}", HexId(it.id)))
-            .collect();
+        (finding.steps, finding.commands) = spares::replacement(cluster, &down);
+        let wait = "A member catches up on its own when it comes back.";
+        finding.steps.insert(0, wait.to_owned());
     }
     Some(finding)
 }
@@ -267,7 +274,9 @@ pub(super) fn unconfirmed(cluster: Cluster<'_>) -> Option<Finding> {
                 .of
                 .iter()
                 .any(|from| cluster.cannot_call(from, it));
-        is_doubted && !is_explained
+        // A missing leader has its own finding.
+        let waits_for_leader = cluster.is_out_of_sight(it) && cluster.leader().is_none();
+        is_doubted && !is_explained && !waits_for_leader
     });
     doubtful.first()?;
     Some(Finding {

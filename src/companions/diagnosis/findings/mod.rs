@@ -12,6 +12,7 @@ mod members;
 mod network;
 mod process;
 mod revocations;
+mod spares;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ const RULES: &[Rule] = &[
     members::stopped,
     members::stalled,
     members::behind,
+    spares::missing,
     network::broken_link,
     network::large_packets_lost,
     network::no_entries,
@@ -91,7 +93,8 @@ pub fn assess(frame: &mut Frame, members: &[Member]) {
             .iter()
             .map(|it| margin_without(cluster, Some(it.id))),
     );
-    (frame.serves, frame.margin) = (serves, margin);
+    let in_turn = margin.spare.map_or(0, |_| spares::in_turn(cluster));
+    (frame.serves, frame.margin, frame.in_turn) = (serves, margin, in_turn);
     for (state, without) in frame.of.iter_mut().zip(without) {
         state.without = without;
     }
@@ -173,13 +176,17 @@ fn well(cluster: Cluster<'_>) -> Verdict {
     let voters = cluster.having(|it| it.evidence.votes);
     let unconfirmed =
         cluster.having(|it| it.evidence.votes && condition(it).is_none() && !cluster.is_dev());
-    let all = format!("All {} {noun}s are healthy.", voters.len());
-    let headline = match (voters.len(), cluster.spare()) {
-        (1, _) => format!("The only {noun} is healthy. If it fails, the cluster stops."),
-        (2, _) => format!("Both {noun}s are healthy. If either fails, writes stop."),
+    let replicas = match spares::replicas(cluster).len() {
+        0 => String::new(),
+        1 => " and the replica".to_owned(),
+        count => format!(" and {count} replicas"),
+    };
+    let all = format!("All {} {noun}s{replicas} are healthy.", voters.len());
+    let headline = match voters.len() {
+        1 => format!("The only {noun} is healthy. If it fails, the cluster stops."),
+        2 => format!("Both {noun}s are healthy. If either fails, writes stop."),
         _ if !unconfirmed.is_empty() => all,
-        (_, 1) => format!("{all} You can lose any one."),
-        (_, spare) => format!("{all} You can lose any {spare}."),
+        _ => format!("{all} {}", spares::tolerance_text(cluster)),
     };
     let detail = match frame.p50.zip(frame.p99) {
         _ if !unconfirmed.is_empty() => format!(
@@ -246,7 +253,7 @@ fn unwell(cluster: Cluster<'_>, worst: &Finding) -> Verdict {
                 .any(|it| worst.kind == it.name())
                 && worst.severity == Severity::Degraded =>
         {
-            (margin, String::new())
+            (margin, spares::outlook(cluster).unwrap_or_default())
         }
         margin => (worst.headline.clone(), margin.unwrap_or_default()),
     };
@@ -264,7 +271,14 @@ fn margin(cluster: Cluster<'_>) -> Option<String> {
     let healthy = cluster.votes(|it| cluster.trouble(it).is_none());
     let (voters, needed, spare) = (cluster.votes(|_| true), cluster.majority(), cluster.spare());
     if spare + needed == voters && healthy == voters {
-        return None;
+        // The voters are fine, but what is wrong may have changed how many replicas can stand in for them.
+        let has_replicas = spare > 0 && !spares::replicas(cluster).is_empty();
+        return has_replicas.then(|| {
+            format!(
+                "All {voters} voters are healthy. {}",
+                spares::tolerance_text(cluster)
+            )
+        });
     }
     // Just after an outage, members already store entries, but don't serve yet. Counting them as unhealthy would
     // understate the margin.

@@ -1,7 +1,9 @@
 //! Findings about the links between members that are running.
 
 use super::advertised;
-use super::cluster::{Cluster, Trouble, condition, failure, link, loses_large_packets, runs};
+use super::cluster::{
+    Cluster, Trouble, are_peers, condition, failure, link, loses_large_packets, runs,
+};
 use super::members::paused_ms;
 use crate::frame::MemberState;
 use crate::histories::separates_histories;
@@ -28,8 +30,19 @@ fn links(cluster: Cluster<'_>, test: impl Fn(&MemberState, &MemberState) -> bool
     let all = up
         .iter()
         .flat_map(|from| up.iter().map(move |to| (*from, *to)));
-    all.filter(|(from, to)| from.id != to.id && test(from, to))
+    all.filter(|(from, to)| from.id != to.id && are_peers(from, to) && test(from, to))
         .collect()
+}
+
+/// Trouble on a link to a member without a vote doesn't weaken the quorum.
+fn severity(links: &[Link<'_>]) -> Severity {
+    match links
+        .iter()
+        .any(|(from, to)| from.evidence.votes && to.evidence.votes)
+    {
+        true => Severity::Degraded,
+        false => Severity::Warning,
+    }
 }
 
 /// The members that are an end of every one of these links. If there are none, the members that are an end of any of
@@ -56,10 +69,13 @@ fn blame<'a>(
 /// Names the sides of a partition, if these members form groups that are connected internally but not to each other.
 fn split(cluster: Cluster<'_>, members: &[&MemberState]) -> Option<String> {
     let mut sides: Vec<Vec<&MemberState>> = Vec::new();
-    for member in members {
+    // Voters go first, because a replica's side shows only in its links to them.
+    let mut voters_first = members.to_vec();
+    voters_first.sort_by_key(|it| !it.evidence.votes);
+    for member in &voters_first {
         match sides
             .iter_mut()
-            .find(|side| cluster.are_linked(side[0], member))
+            .find(|side| are_peers(side[0], member) && cluster.are_linked(side[0], member))
         {
             Some(side) => side.push(member),
             None => sides.push(vec![member]),
@@ -71,7 +87,9 @@ fn split(cluster: Cluster<'_>, members: &[&MemberState]) -> Option<String> {
             .position(|side| side.iter().any(|it| it.id == state.id))
     };
     let is_clean = members.iter().all(|a| {
-        let agrees = |b: &&MemberState| cluster.are_linked(a, b) == (side_of(a) == side_of(b));
+        let agrees = |b: &&MemberState| {
+            !are_peers(a, b) || cluster.are_linked(a, b) == (side_of(a) == side_of(b))
+        };
         members.iter().all(agrees)
     });
     let names = Vec::from_iter(sides.iter().map(|side| cluster.names(side)));
@@ -139,7 +157,7 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
     }
     let finding = cluster.fault(Kind::BrokenLink, &blamed);
     Some(Finding {
-        severity: finding.severity.max(Severity::Degraded),
+        severity: finding.severity.max(severity(&broken)),
         headline,
         evidence: evidence.join(" "),
         next: match broken.iter().any(is_between_histories) {
@@ -177,7 +195,7 @@ fn closed_port(cluster: Cluster<'_>) -> Option<Finding> {
             "Check the firewalls, routes and names for {}.",
             cluster.peer_urls(&called)
         ),
-        ..cluster.finding(Kind::BrokenLink, Severity::Degraded, &called)
+        ..cluster.finding(Kind::BrokenLink, severity(&reversed), &called)
     })
 }
 
@@ -187,7 +205,7 @@ pub(super) fn large_packets_lost(cluster: Cluster<'_>) -> Option<Finding> {
     let (blamed, headline) = blame(cluster, &losing, "losing large packets");
     let finding = cluster.fault(Kind::LargePacketsLost, &blamed);
     Some(Finding {
-        severity: finding.severity.max(Severity::Degraded),
+        severity: finding.severity.max(severity(&losing)),
         headline,
         evidence: format!(
             "{} answers small calls from {}, but not large ones.",
@@ -271,7 +289,7 @@ pub(super) fn slow_link(cluster: Cluster<'_>) -> Option<Finding> {
         duration_text(delay(from, to))
     );
     if let Some((from, to)) = dropout(cluster) {
-        finding.severity = finding.severity.max(Severity::Degraded);
+        finding.severity = finding.severity.max(severity(&[(from, to)]));
         let (from, to) = (cluster.name(from.id), cluster.name(to.id));
         evidence = format!("{evidence} At the moment, {from} can't call {to}.");
     }

@@ -1,3 +1,5 @@
+mod replicas;
+
 use super::*;
 use crate::frame::{Alarm, Controls, Evidence, MemberState};
 use crate::frames::Frames;

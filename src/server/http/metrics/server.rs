@@ -96,6 +96,17 @@ fn write_voters(page: &mut Page, node: &Node) {
         "The number of voting members, as this member knows it.",
         members.iter().filter(|it| !it.is_learner).count(),
     );
+    page.gauge(
+        "quorate_replicas",
+        "The number of replicas, as this member knows it.",
+        members.iter().filter(|it| it.is_replica).count(),
+    );
+    let me = node.replica.identity.member_id;
+    page.gauge(
+        "quorate_is_voter",
+        "1 if this member votes, and 0 if it is a replica or a learner.",
+        u8::from(members.iter().any(|it| it.id == me && !it.is_learner)),
+    );
 }
 
 fn write_upgrade(page: &mut Page, node: &Node) {

@@ -46,6 +46,8 @@ pub struct Hello {
     pub mode: &'static str,
     /// Whether the page can kill and partition members, as in `quorate dev`.
     pub dev: bool,
+    /// In `quorate dev`, the flags that a member needs to have the same settings as the others.
+    pub flags: Vec<String>,
     /// Whether authentication is enabled.
     pub auth: bool,
     /// The cluster's ID, or a name for it. Never its token, because any user can read this.
@@ -121,7 +123,11 @@ impl Message {
 struct MemberRow {
     id: String,
     name: String,
+    /// Only etcd's learners, which don't serve clients.
     learner: bool,
+    replica: bool,
+    /// The member that its vote has moved to, and when.
+    moved: Option<(String, u64)>,
     peer: Vec<String>,
     client: Vec<String>,
 }
@@ -182,7 +188,12 @@ impl Feed {
         let line = |member: &Member| MemberRow {
             id: id_text(member.id),
             name: member.name.clone(),
-            learner: member.is_learner,
+            learner: member.is_learner && !member.is_replica,
+            replica: member.is_replica,
+            moved: member
+                .lost_vote
+                .as_ref()
+                .map(|it| (id_text(it.to), it.at_ms)),
             peer: member.peer_urls.clone(),
             client: member.client_urls.clone(),
         };
@@ -346,6 +357,7 @@ mod tests {
             etcd: "3",
             mode: "read",
             dev: false,
+            flags: Vec::new(),
             auth: false,
             cluster: "c".to_owned(),
             me: id_text(1),

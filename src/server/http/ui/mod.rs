@@ -70,6 +70,7 @@ impl Ui {
             etcd: ETCD_VERSION,
             mode,
             dev: false,
+            flags: Vec::new(),
             auth: false,
             cluster: HexId(node.replica.identity.cluster_id).to_string(),
             me: id_text(node.replica.identity.member_id),

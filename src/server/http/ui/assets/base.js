@@ -515,7 +515,7 @@ const patterns = () =>
   );
 /** @param {string} role */
 function ofRole(role) {
-  if (["killed", "silent", "starting", "unknown"].includes(role)) return "url(#hatch)";
+  if (["killed", "destroyed", "silent", "starting", "unknown"].includes(role)) return "url(#hatch)";
   if (role === "paused") return "url(#dots)";
   return `var(--${role === "deposed" ? "follower" : role})`;
 }

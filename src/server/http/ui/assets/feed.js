@@ -1,6 +1,10 @@
 // The server's stream of frames, each with the cluster's state at one moment, and the values derived from them.
 
-/** @typedef {{id: string, name: string, learner: boolean, peer: string[], client: string[]}} Member */
+/**
+ * `learner` is true only for etcd's learners. `moved` says who has got the member's vote, and when.
+ * @typedef {{id: string, name: string, learner: boolean, replica?: boolean, moved?: [string, number] | null, peer: string[],
+ *   client: string[]}} Member
+ */
 /**
  * A member's state in one frame. Its log matches the leader's up to `same`. `own` counts later entries that the leader lacks.
  * @typedef {{id: string, role: string, term: number, same: number, own: number, answers: number | null, silent: number,
@@ -19,7 +23,7 @@
  * @typedef {{t: number, leader: string, since: number, leaderless: number, term: number, head: number, commit: number, revision: number,
  *   compacted: number, of: State[], reads: number, p50: number | null, p99: number | null, keys: number, size: number,
  *   quota: number, watchers: number, leases: number | null, failed: number, alarms: {id: string, alarm: string}[],
- *   verdict: Verdict, serves: boolean, margin: Margin, origin?: string, archive?: Archive, cuts?: string[],
+ *   verdict: Verdict, serves: boolean, margin: Margin, in_turn?: number, origin?: string, archive?: Archive, cuts?: string[],
  *   measured: number, upgrade?: {level: number, supported_level: number, summary: string},
  *   outage?: {to: number, text: string}, storm?: Storm, acknowledged?: number, lost?: number, changed?: number}} Frame
  */
@@ -32,7 +36,7 @@
 /** @typedef {{t: number, kind: string, text: string, detail: string, mark: string}} Happened */
 /**
  * @typedef {{version: string, etcd: string, mode: "read" | "write", dev: boolean, auth: boolean, cluster: string, me: string,
- *   tick: number, members: Member[], frames: Frame[], events: Happened[]}} Hello
+ *   tick: number, flags?: string[], members: Member[], frames: Frame[], events: Happened[]}} Hello
  */
 /**
  * One data point in the charts. A null is drawn as a gap.
@@ -266,7 +270,7 @@ function valueAt(t, of) {
 /** @param {string} id */
 const nameOf = (id) => feed.members.find((member) => member.id === id)?.name || id;
 /** @param {State} state */
-const runs = (state) => !["silent", "starting", "killed", "paused"].includes(state.role);
+const runs = (state) => !["silent", "starting", "killed", "paused", "destroyed"].includes(state.role);
 /** @param {Frame} frame */
 const leaderOf = (frame) => frame.of.find((state) => state.id === frame.leader && runs(state));
 /** Whether there is a leader that a majority can reach. @param {Frame} frame */

@@ -6,6 +6,8 @@ const ROLES = { silent: "unreachable", killed: "stopped", deposed: "former leade
 const roleOf = (state) => (gone() ? "unknown" : (state?.role ?? "silent"));
 /** A cell of a member's log, in pixels. */
 const CELL = 9;
+/** How long the diagram shows a vote that has moved. */
+const MOVE_SHOWN = 15_000;
 
 // --- A member's row: its name, log, lag and fault buttons.
 
@@ -27,7 +29,14 @@ function memberRow(member, press) {
     fault("Kill", ["kill", "restart"]),
   ];
   const damage = button("Damage", () => press?.({ fault: "damage", member: id }));
-  const faults = el("div", { class: "faults", role: "group", "aria-label": `Faults for ${name}` }, cut, pausing, kill, damage);
+  const destroy = button(
+    "Destroy",
+    () => press?.({ fault: "destroy", member: id }),
+    hover("Kill it for good, and delete its data"),
+  );
+  const remove = button("Remove", () => attempt(() => removeMember(member)), hover("Take it off the member list"));
+  const breakers = [cut, pausing, kill, damage, destroy];
+  const faults = el("div", { class: "faults", role: "group", "aria-label": `Faults for ${name}` }, breakers, remove);
   const box = el(
     "div",
     { class: "member" },
@@ -75,11 +84,18 @@ function memberRow(member, press) {
         say(one, words[Number(on)]);
         set(one, { "aria-pressed": on });
       }
-      kill.disabled = gone();
+      for (const one of breakers) one.hidden = is === "destroyed";
+      remove.hidden = is !== "destroyed";
+      kill.disabled = destroy.disabled = gone();
       pausing.disabled = gone() || is === "killed";
       cut.disabled = damage.disabled = gone() || frame.of.length < 2;
     },
   };
+}
+/** Why a member has no vote, or "" if it has one. @param {Member | undefined} member */
+function voteNote(member) {
+  if (member?.moved) return `vote moved to ${nameOf(member.moved[0])}`;
+  return member?.learner || member?.replica ? "non-voting" : "";
 }
 /**
  * @param {Frame} frame
@@ -92,6 +108,7 @@ function lag(frame, state) {
   const silence = state.silent && frame.t > state.silent ? `for ${lasted(frame.t - state.silent)}` : "";
   const own = state.own > 0 ? `${grouped(state.own)} uncommitted` : "";
   const trouble = troubleOf(frame, state);
+  if (state.role === "destroyed") return ["gone for good", voteNote(feed.members.find(({ id }) => id === state.id))];
   if (!runs(state))
     return serves(frame) && behind ? [entries, own || (silence && `down ${silence}`)] : ["no response", silence];
   if (trouble) return [trouble, own || (behind ? entries : "")];
@@ -267,10 +284,13 @@ function drawGraph(press) {
     const { x, y } = new DOMPoint(event.clientX, event.clientY).matrixTransform(matrix?.inverse());
     const away = (/** @type {typeof wires[number]} */ { ends: { x1, y1, x2, y2 } }) =>
       Math.abs((x2 - x1) * (y - y1) - (y2 - y1) * (x - x1)) / Math.hypot(x2 - x1, y2 - y1);
-    return wires.reduce((best, one) => (away(one) < away(best) ? one : best));
+    const offered = wires.filter(({ grip }) => grip?.getAttribute("display") !== "none");
+    return offered.reduce((best, one) => (away(one) < away(best) ? one : best));
   }
   const pairs = members.flatMap((a, i) => members.slice(i + 1).map((b, k) => ({ a, b, p: at[i], q: at[i + 1 + k] })));
-  const wires = pairs.map(({ a, b, p, q }) => {
+  // Replicas don't call each other.
+  const links = pairs.filter(({ a, b }) => !(a.replica && b.replica));
+  const wires = links.map(({ a, b, p, q }) => {
     const ends = { x1: p[0], y1: p[1], x2: q[0], y2: q[1] };
     const words = `Cut or restore the link between ${a.name} and ${b.name}`;
     const toggle = () => {
@@ -300,11 +320,20 @@ function drawGraph(press) {
       untip();
     });
   }
+  const moves = members.flatMap(({ name, moved }, i) => {
+    const to = at[members.findIndex(({ id }) => id === moved?.[0])];
+    if (!moved || !to) return [];
+    const label = { role: "img", "aria-label": `${name}'s vote moved to ${nameOf(moved[0])}` };
+    const line = sv("line", { x1: at[i][0], y1: at[i][1], x2: to[0], y2: to[1], class: "moved", ...label });
+    return [{ from: at[i], to, since: moved[1], line }];
+  });
   const dots = Array.from({ length: n * 3 }, () => sv("circle", { class: "dot", visibility: "hidden" }));
   const names = shortNames();
+  // More than ten members would overlap at full size.
+  const size = Math.min(21, 220 / n);
   const nodes = at.map(([x, y], i) => ({
-    disc: sv("circle", { cx: x, cy: y, r: 21, stroke: "var(--paper)", "stroke-width": 4 }),
-    ring: sv("circle", { cx: x, cy: y, r: 24, class: "ring" }),
+    disc: sv("circle", { cx: x, cy: y, r: size, stroke: "var(--paper)", "stroke-width": 4 }),
+    ring: sv("circle", { cx: x, cy: y, r: size + 3, class: "ring" }),
     text: sv("text", { x, y: y + 4.5, "text-anchor": "middle", class: "strong" }, names[i]),
   }));
   const box = el(
@@ -318,6 +347,7 @@ function drawGraph(press) {
         "aria-label": "Links between members",
       },
       wires.map(({ grip, line }) => [grip, line]),
+      moves.map(({ line }) => line),
       dots,
       nodes.map(({ ring, disc, text }) => [ring, disc, text]),
     ),
@@ -336,7 +366,17 @@ function drawGraph(press) {
         set(node.text, { class: leads ? "strong on-leader" : role === "candidate" ? "strong on-candidate" : "strong" });
       });
       const cut = (/** @type {string} */ a, /** @type {string} */ b) => frame.cuts?.includes(`${a}>${b}`) ?? false;
-      for (const { a, b, line } of wires) set(line, { class: cut(a.id, b.id) || cut(b.id, a.id) ? "wire off" : "wire" });
+      // `quorate dev` can't cut the links of a member that the user has started, or of one that is gone.
+      const isOwn = (/** @type {Member} */ { id }) =>
+        frame.of.some((one) => one.id === id && one.controls && one.role !== "destroyed");
+      for (const { a, b, line, grip } of wires) {
+        set(line, { class: cut(a.id, b.id) || cut(b.id, a.id) ? "wire off" : "wire" });
+        if (grip) set(grip, { display: isOwn(a) && isOwn(b) ? "inline" : "none" });
+      }
+      const isRecent = (/** @type {{since: number}} */ { since }) => t - since < MOVE_SHOWN;
+      for (const move of moves) set(move.line, { visibility: isRecent(move) ? "visible" : "hidden" });
+      const way = 0.17 + ((performance.now() / 1500) % 1) * 0.66;
+      const votes = moves.filter(isRecent).map(({ from, to }) => ({ from, to, way, stands: true, visible: true }));
       const moving =
         calm() || gone()
           ? []
@@ -355,6 +395,7 @@ function drawGraph(press) {
                     }),
               );
             });
+      if (!calm()) moving.unshift(...votes);
       dots.forEach((dot, i) => {
         const one = moving[i];
         if (!one?.visible) return set(dot, { visibility: "hidden" });

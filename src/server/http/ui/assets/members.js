@@ -10,8 +10,10 @@ function membersView(box) {
     box,
     heading(
       "Members",
-      "Every write needs a majority. Use an odd number of members: four tolerate only one failure, the same as three.",
-      button("Add a member…", () => attempt(add), { class: "first" }),
+      "Every write needs a majority of the voters. Use an odd number: four tolerate only one failure, the same as three. " +
+        "Replicas serve clients without voting, and take the vote of a member that fails.",
+      feed.hello?.dev && machineButton({ class: "first" }),
+      button("Add a member…", () => attempt(add), feed.hello?.dev ? {} : { class: "first" }),
     ),
     tally,
     el("div", { class: "roster" }, table(["member", "role", "Raft log", "space used", "disk", "running since", ""], body)),
@@ -58,7 +60,7 @@ function membersView(box) {
     // These change all the time, so they are updated in place: a button must not vanish under the pointer.
     const numbers = rows.map(({ member, state, lag: [main, small], part }) => [
       member.learner && member.name ? `${part}% copied` : main,
-      member.learner ? "non-voting" : small,
+      voteNote(member) || small,
       state?.size === undefined ? "–" : bytes(state.size),
       state?.free === undefined ? "–" : `${bytes(state.free)} free`,
       state?.disk ? `sync p99 ${lasted(state.disk)}` : "",
@@ -72,6 +74,7 @@ function membersView(box) {
     const state = JSON.stringify([
       rows.map(({ member, state, role, part }) => [member, role, part < 90, state ? troubleOf(frame, state) : "new"]),
       margin,
+      frame.in_turn,
       leader?.id,
       frame.term,
       program(),
@@ -81,11 +84,20 @@ function membersView(box) {
     put(saving, command(`${program()} snapshot save backup.db`));
     const figure = (/** @type {Child} */ value, /** @type {string} */ small, /** @type {string} */ name) =>
       el("div", el("dt", name), el("dd", value, " ", el("small", small)));
+    const replicas = rows.filter(({ member }) => member.replica);
     put(
       tally,
       figure(margin.healthy, `of ${margin.voters}`, "Healthy"),
       figure(margin.needed, "", "Quorum"),
-      figure(margin.spare ?? 0, "", "Can still lose"),
+      figure(margin.spare ?? 0, replicas.length ? "at once" : "", "Can still lose"),
+      replicas.length > 0 && [
+        figure(frame.in_turn ?? 0, "one after another", "Or can lose"),
+        figure(
+          replicas.filter(({ state }) => state && !troubleOf(frame, state)).length,
+          `of ${replicas.length}`,
+          "Healthy replicas",
+        ),
+      ],
       figure(leader ? nameOf(leader.id) : "none", leader ? `term ${frame.term}` : "", "Leader"),
     );
     put(
@@ -117,7 +129,7 @@ function membersView(box) {
             el(
               "span",
               { class: "tools end" },
-              member.learner
+              member.learner || member.replica
                 ? changing(
                     "Promote to voter",
                     () => `${program()} member promote ${member.id}`,
@@ -130,7 +142,7 @@ function membersView(box) {
                     () => lead(member),
                     { disabled: leads || unwell || !leader },
                   ),
-              button("Remove…", () => attempt(() => remove(member)), { class: "grave", disabled: !state }),
+              button("Remove…", () => attempt(() => removeMember(member)), { class: "grave", disabled: !state }),
             ),
           ),
         );
@@ -162,55 +174,20 @@ function membersView(box) {
       await ask("Leadership was not moved", [how, command(`${program()} move-leader ${member.id}`)], null);
     }
   }
-  /** @param {Member} member */
-  async function remove(member) {
-    const name = member.name || member.id;
-    const left = latest()?.of.find(({ id }) => id === member.id)?.without;
-    if (!left) return;
-    const { voters, healthy, spare } = left;
-    const leaves = `That would leave ${healthy} of ${counted(voters, "voter", "voters")} healthy`;
-    if (spare === null)
-      return ask(
-        `${name} can't be removed`,
-        el("p", voters ? `${leaves} and stop all writes.` : "It is the only voter."),
-        null,
-      );
-    const effects = el(
-      "div",
-      el("p", `${leaves}. ${spare ? `You could still lose ${spare}.` : "One more failure would stop writes."}`),
-      el(
-        "p",
-        { class: "lead" },
-        prose(
-          member.id === latest()?.leader && `${name} hands over leadership first.`,
-          "The member shuts down, and its data directory can't be used again.",
-        ),
-      ),
-    );
-    const submit = async () => {
-      try {
-        await call("cluster/member/remove", { ID: unsigned(member.id) }, CHANGE);
-        told(`${name} was removed.`);
-      } catch (error) {
-        if (!(error instanceof Refused && /member not found/.test(error.message))) throw error;
-        told(`${name} has already been removed.`);
-      }
-    };
-    await confirmChange(`Remove ${name}?`, effects, `Remove ${name}`, `${program()} member remove ${member.id}`, true, submit);
-  }
   async function add() {
     const [model] = feed.members;
     const secure = (/** @type {string[]} */ urls) => urls.some((url) => url.startsWith("https:"));
     const field = (/** @type {string} */ id, /** @type {string} */ value) =>
       el("input", { type: "text", class: "mono", id, value });
-    const example = (/** @type {string[]} */ urls, /** @type {number} */ port) =>
-      `${secure(urls) ? "https" : "http"}://HOST:${port}`;
+    /** In `quorate dev`, each member's ports are ten above the previous one's. @type {(kind: "peer" | "client", port: number) => string} */
+    const example = (kind, port) => {
+      if (!feed.hello?.dev) return `${secure(model[kind]) ? "https" : "http"}://HOST:${port}`;
+      const ports = feed.members.flatMap((member) => member[kind].map((url) => Number(/:(\d+)$/.exec(url)?.[1] ?? 0)));
+      return `http://${location.hostname}:${Math.max(...ports) + 10}`;
+    };
     const numbers = feed.members.map((member) => Number(/^n(\d{1,9})$/.exec(member.name)?.[1] ?? 0));
     const name = field("member-name", `n${Math.max(feed.members.length, ...numbers) + 1}`);
-    const [peer, client] = [
-      field("member-peer", example(model.peer, 2380)),
-      field("member-client", example(model.client, 2379)),
-    ];
+    const [peer, client] = [field("member-peer", example("peer", 2380)), field("member-client", example("client", 2379))];
     /** A member can listen only on an IP address. @param {string} url */
     const listening = (url) => url.replace(/:\/\/(?![\d.]+:|\[|localhost:)[^/:]+/, "://0.0.0.0");
     const files = (/** @type {string} */ kind) =>
@@ -223,6 +200,7 @@ function membersView(box) {
         `--listen-client-urls ${shellWord(listening(client.value))} --advertise-client-urls ${shellWord(client.value)}`,
         secure([peer.value]) && files("peer-"),
         secure([client.value]) && files(""),
+        feed.hello?.flags?.map(shellWord).join(" "),
         "--initial-cluster-state existing",
         `--initial-cluster ${shellWord([...known, `${name.value}=${peer.value}`].join(","))}`,
       ]
@@ -266,4 +244,52 @@ function membersView(box) {
   }
   slowly();
   return { slowly };
+}
+
+/** In `quorate dev`, starts an empty machine. @param {Attributes} attributes */
+function machineButton(attributes) {
+  const add = async () => {
+    const { name } = await (await request("../dev/machine", { method: "POST" })).json();
+    told(`${name} was started, and joins as a replica.`);
+  };
+  return button("Add a machine", () => attempt(add), {
+    ...hover("Start an empty member that joins as a replica"),
+    ...attributes,
+  });
+}
+
+/** @param {Member} member */
+async function removeMember(member) {
+  const name = member.name || member.id;
+  const left = latest()?.of.find(({ id }) => id === member.id)?.without;
+  if (!left) return;
+  const { voters, healthy, spare } = left;
+  const leaves = `That would leave ${healthy} of ${counted(voters, "voter", "voters")} healthy`;
+  if (spare === null)
+    return ask(`${name} can't be removed`, el("p", voters ? `${leaves} and stop all writes.` : "It is the only voter."), null);
+  const effects = el(
+    "div",
+    el("p", `${leaves}. ${spare ? `You could still lose ${spare}.` : "One more failure would stop writes."}`),
+    voters < (latest()?.margin.voters ?? 0) &&
+      feed.members.some(({ replica }) => replica) &&
+      el("p", "Its vote is removed with it. No replica takes it over."),
+    el(
+      "p",
+      { class: "lead" },
+      prose(
+        member.id === latest()?.leader && `${name} hands over leadership first.`,
+        "The member shuts down, and its data directory can't be used again.",
+      ),
+    ),
+  );
+  const submit = async () => {
+    try {
+      await call("cluster/member/remove", { ID: unsigned(member.id) }, CHANGE);
+      told(`${name} was removed.`);
+    } catch (error) {
+      if (!(error instanceof Refused && /member not found/.test(error.message))) throw error;
+      told(`${name} has already been removed.`);
+    }
+  };
+  await confirmChange(`Remove ${name}?`, effects, `Remove ${name}`, `${program()} member remove ${member.id}`, true, submit);
 }

@@ -37,6 +37,7 @@ function overview(box) {
   const cards = findingCards();
   const killer = button("Kill the leader", killLeader, { class: "first", "aria-keyshortcuts": "k", ...hover("Shortcut: k") });
   const healer = button("Heal everything", healAll, { "aria-keyshortcuts": "h", ...hover("Shortcut: h") });
+  const adder = machineButton({ "aria-keyshortcuts": "a" });
   const storm = dev ? stormControl() : null;
   const marks = markStrip();
   const rows = feed.members.map((member) => memberRow(member, dev ? press : null));
@@ -50,7 +51,7 @@ function overview(box) {
       { class: "tools" },
       el("h2", "Members and their Raft logs"),
       el("span", { class: "grow" }),
-      dev ? [killer, healer, storm?.start] : "Each block is 1 s of writes.",
+      dev ? [killer, healer, adder, storm?.start] : "Each block is 1 s of writes.",
     ),
     el(
       "div",
@@ -96,6 +97,7 @@ function overview(box) {
     for (const row of rows) row.tell(frame);
     killer.disabled = gone() || !leaderOf(frame)?.controls;
     healer.disabled = gone() || !(frame.cuts?.length || frame.of.some(({ role }) => role === "killed" || role === "paused"));
+    adder.disabled = gone();
     storm?.draw();
     say(text, caption(frame));
     traffic.draw();
@@ -120,7 +122,8 @@ function overview(box) {
   /** The sentence below the logs. @param {Frame} frame */
   function caption(frame) {
     const { needed, voters } = frame.margin;
-    const most = `${needed} of ${counted(voters, "member", "members")}`;
+    const noun = voters < frame.of.length ? "voter" : "member";
+    const most = `${needed} of ${counted(voters, noun, `${noun}s`)}`;
     if (gone()) return `This is how things stood at ${clock(frame.t)}.`;
     if (isOn(frame.storm)) return stormProgress(frame.storm);
     if (!serves(frame))
@@ -129,6 +132,9 @@ function overview(box) {
     if (frame.alarms.some((one) => one.alarm === "NOSPACE")) return "Only reads, deletes and compactions are accepted.";
     const safe = voters === 1 ? "A write is safe once it is on disk." : `A write is safe once ${most} have it on disk.`;
     if (!dev) return safe;
+    const leader = leaderOf(frame);
+    if (leader && !leader.controls)
+      return prose(safe, `You started ${nameOf(leader.id)} yourself, so the buttons can't hit it.`);
     const invites = voters > 1 && !frame.verdict.findings.length;
     return prose("Each block is 0.2 s of writes.", safe, invites && "Kill the leader, or click a link to cut it.");
   }
@@ -150,6 +156,7 @@ function overview(box) {
       if (!dev) return;
       if (key === "k") killLeader();
       if (key === "h") healAll();
+      if (key === "a") adder.click();
       if (key === "s") storm?.start.click();
     },
   };

@@ -182,7 +182,7 @@ function changed() {
   }
   knownCluster = feed.generation;
   // Ignore URLs, because a new member publishes them late. They are looked up when needed.
-  const members = feed.members.map(({ id, name, learner }) => [id, name, learner]);
+  const members = feed.members.map(({ id, name, learner, replica }) => [id, name, learner, replica]);
   const state = JSON.stringify([members, feed.hello?.mode, feed.hello?.dev]);
   if (state === known) return;
   const first = known === "";
