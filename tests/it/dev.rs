@@ -111,7 +111,7 @@ struct Running {
     child: Child,
     page: String,
     endpoints: String,
-    _dev: Dev,
+    dev: Dev,
 }
 
 impl Running {
@@ -136,7 +136,7 @@ impl Running {
             child,
             page: page.unwrap(),
             endpoints,
-            _dev: dev,
+            dev,
         }
     }
 
@@ -477,6 +477,93 @@ fn five_members_survive_the_loss_of_two_leaders_but_not_of_three() {
         status == 400 && why.to_string().contains("is not cut off"),
         "{why}"
     );
+}
+
+#[test]
+#[ignore = "slow"]
+fn votes_of_destroyed_machines_move_to_a_replica_and_to_an_added_machine() {
+    let dev = Running::idle_with(&["--replicas", "1", "--load"]);
+    assert_eq!(dev.endpoints.split(',').count(), 4);
+    let mut next = dev.watch();
+    next(&|frame| frame["margin"]["spare"] == 1 && frame["in_turn"] == 2);
+    let advises = |frame: &Value, next: &str| frame["verdict"]["findings"][0]["next"] == next;
+    dev.inject(&json!({"fault": "destroy", "member": "n1"}));
+    next(&|event| event["text"] == "n1's vote moved to n4");
+    next(&|frame| {
+        advises(frame, "Click Add a machine to get a new spare.") && frame["margin"]["spare"] == 1
+    });
+    let (status, why) = dev.post("/dev/fault", &json!({"fault": "restart", "member": "n1"}));
+    assert!(
+        status == 400 && why.to_string().contains("n1 was destroyed"),
+        "{why}"
+    );
+
+    // No replica is left, so this vote has to wait for a new machine.
+    dev.inject(&json!({"fault": "destroy", "member": "n2"}));
+    next(&|frame| {
+        advises(
+            frame,
+            "Click Add a machine. It joins as a replica, and takes the vote.",
+        )
+    });
+    assert_eq!(
+        dev.post("/dev/machine", &json!({})),
+        (200, json!({"name": "n5"}))
+    );
+    next(&|event| event["text"] == "n2's vote moved to n5");
+    next(&|frame| frame["margin"]["spare"] == 1);
+
+    // The cluster outlives the last of its founders, and the leader is found among the members that joined.
+    dev.inject(&json!({"fault": "destroy", "member": "n3"}));
+    assert_eq!(dev.client("put a 1"), "OK\n");
+    let (status, hit) = dev.post("/dev/fault", &json!({"fault": "pause", "member": "leader"}));
+    assert!(
+        status == 200 && (hit["leader"] == "n4" || hit["leader"] == "n5"),
+        "{hit}"
+    );
+    dev.inject(&json!({"fault": "heal-all"}));
+    assert_eq!(dev.client("put a 2"), "OK\n");
+    assert_eq!(dev.dev.members().len(), 2);
+    assert_eq!(
+        next(&|frame| frame["acknowledged"].as_u64() > Some(0))["lost"],
+        0
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn added_machine_gets_faults_until_it_is_removed() {
+    let dev = Running::idle_with(&["--members", "1"]);
+    let mut next = dev.watch();
+    assert_eq!(
+        dev.post("/dev/machine", &json!({})),
+        (200, json!({"name": "n2"}))
+    );
+    next(&|event| event["text"] == "n2 joined as a replica");
+    let is_well = |frame: &Value| {
+        frame["of"][1]["role"] == "replica" && frame["verdict"]["health"] == "healthy"
+    };
+    let id = next(&is_well)["of"][1]["id"].as_str().unwrap().to_owned();
+    dev.inject(&json!({"fault": "cut", "member": "n2"}));
+    dev.client("put a 1");
+    // Only a real cut keeps the write from the replica.
+    next(&|frame| frame["of"][1]["stalled"].as_u64() > Some(0));
+    dev.inject(&json!({"fault": "heal-all"}));
+    next(&is_well);
+
+    dev.client(&format!("member remove {id}"));
+    next(&|event| event["text"] == "n2 was removed");
+    until(|| (dev.dev.members().len() == 1).then_some(()));
+    let (status, why) = dev.post("/dev/fault", &json!({"fault": "restart", "member": "n2"}));
+    assert!(
+        status == 400 && why.to_string().contains("n2 was removed"),
+        "{why}"
+    );
+    dev.inject(&json!({"fault": "heal-all"}));
+    dev.inject(&json!({"fault": "kill", "member": "n1"}));
+    let event =
+        next(&|event| event["text"] == "n2 was restarted" || event["text"] == "n1 was killed");
+    assert_eq!(event["text"], "n1 was killed");
 }
 
 #[test]

@@ -14,10 +14,10 @@ const IDLE = ["--", "sh", "-c", 'echo "$QUORATE_PAGE/ui/"; echo "ETCDCTL_ENDPOIN
 
 /**
  * @param {import("node:test").TestContext} test
- * @param {{size?: number, load?: boolean, temp?: string}} [options] `temp` is where it creates its directory
+ * @param {{size?: number, replicas?: number, load?: boolean, temp?: string}} [options] `temp` is where it creates its directory
  */
-export async function local(test, { size = 3, load = false, temp = tmpdir() } = {}) {
-  const words = ["dev", "--no-open", `--members=${size}`, ...(load ? [] : IDLE)];
+export async function local(test, { size = 3, replicas = 0, load = false, temp = tmpdir() } = {}) {
+  const words = ["dev", "--no-open", `--members=${size}`, `--replicas=${replicas}`, ...(load ? [] : IDLE)];
   const child = spawn(BINARY, words, { stdio: ["pipe", "pipe", "ignore"], env: { ...process.env, TMPDIR: temp } });
   const ended = once(child, "close");
   let output = "";

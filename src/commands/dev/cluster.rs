@@ -3,6 +3,7 @@
 use super::chaos::{Chaos, ChaosProxy};
 use super::live::Live;
 use super::load::Load;
+use super::machine::Factory;
 use super::members::Members;
 use super::places::name;
 use super::plan::Plan;
@@ -50,10 +51,10 @@ impl Drop for Cluster {
 impl Cluster {
     /// Starts the members without waiting for them. `has_load` says whether the caller will run the load.
     pub(super) async fn start(plan: Plan, has_load: bool, env: &Env) -> Result<Self> {
-        let members = Arc::new(Mutex::new(Members::start(&plan).await?));
+        let members = Arc::new(Mutex::new(Members::start(Factory::new(&plan, env)).await?));
         let clients = plan
             .places
-            .members()
+            .slots()
             .map(|member| client(env, &plan, member, CALL_TIMEOUT));
         let run = env.randomness.next_u64() % 1_000_000;
         let load = Arc::new(Load::new(clients.collect(), members.clone(), run));
@@ -79,7 +80,7 @@ impl Cluster {
     /// Sends every member SIGTERM, and waits until all have exited.
     pub(super) async fn shut_down(&self) {
         self.members.lock().terminate();
-        for member in self.plan.places.members() {
+        for member in self.plan.places.slots() {
             while self.members.lock().pid(member).is_some() {
                 sleep(POLL_INTERVAL).await;
             }
@@ -102,7 +103,8 @@ impl Cluster {
     pub(super) async fn wait_until_serving(&self) -> Result<usize> {
         let deadline = Instant::now() + START_TIMEOUT;
         let mut leader = 0;
-        for member in self.plan.places.members() {
+        let present = self.members.lock().present();
+        for member in present.iter().copied() {
             let client = self.client(member, CALL_TIMEOUT);
             let any = RangeRequest {
                 key: Bytes::from_static(b"\0"),
@@ -125,16 +127,12 @@ impl Cluster {
         }
         let members = self.members.lock();
         let is_leader = |member: &usize| members.id(*member) == leader;
-        Ok(self.plan.places.members().find(is_leader).unwrap_or(0))
+        Ok(present.into_iter().find(is_leader).unwrap_or(0))
     }
 
     /// Serves the web page and the `/dev/` endpoints until the cluster is dropped.
     pub(super) fn serve_page(&self, listener: Box<dyn Listener>) -> Result<()> {
-        let upstream = self
-            .plan
-            .places
-            .members()
-            .map(|member| self.upstream(member));
+        let upstream = self.plan.places.slots().map(|member| self.upstream(member));
         let upstream = upstream.collect::<Result<_>>()?;
         let site = Site::new(
             self.env.network.clone(),
@@ -155,9 +153,7 @@ impl Cluster {
     /// on other ports.
     pub(super) async fn serve_chaos(&self, seed: u64) -> Result<()> {
         let places = self.plan.places;
-        let clients = places
-            .members()
-            .map(|member| self.client(member, CHANGE_TIMEOUT));
+        let clients = (1..=self.plan.founders).map(|member| self.client(member, CHANGE_TIMEOUT));
         let chaos = Arc::new(Chaos::new(seed, clients.collect(), |what| say(&what)));
         for member in places.members() {
             let proxy = ChaosProxy {

@@ -24,6 +24,7 @@ const HELP: &str = "
   k  kill the leader      h  heal everything    ?  show this help
   p  pause the leader     s  run a storm        q  quit
   c  cut off the leader   d  damage the leader's disk
+  a  add a machine        x  destroy the leader for good
 ";
 
 /// The console's state while it owns the terminal.
@@ -64,7 +65,7 @@ pub(super) async fn run(live: &Live, load: &Load, storm: &Arc<Storm>) -> Result<
             for key in console.terminal.keys() {
                 match key {
                     b'q' => return Ok(()),
-                    key => console.press(key),
+                    key => console.press(key).await,
                 }
             }
             console.draw();
@@ -82,7 +83,7 @@ pub(super) async fn run(live: &Live, load: &Load, storm: &Arc<Storm>) -> Result<
 }
 
 impl Console<'_> {
-    fn press(&mut self, key: u8) {
+    async fn press(&mut self, key: u8) {
         let leader = self.status.borrow().leader;
         let hit_leader = |fault: fn(usize) -> Fault| {
             let leader = leader.context("there is no leader right now")?;
@@ -93,6 +94,8 @@ impl Console<'_> {
             b'p' => hit_leader(Fault::Pause),
             b'c' => hit_leader(Fault::Cut),
             b'd' => hit_leader(Fault::Damage),
+            b'x' => hit_leader(Fault::Destroy),
+            b'a' => self.live.add_machine().await.map(drop),
             b'h' => self.live.inject(Fault::HealAll),
             b's' => self.storm.start(SECONDS_DEFAULT),
             b'?' => return self.lines.push(HELP.to_owned()),

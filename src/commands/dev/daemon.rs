@@ -6,7 +6,7 @@
 
 use super::cluster::Cluster;
 use super::fault::Fault;
-use super::members::Life;
+use super::machine::Life;
 use super::observer::ExternalObserver;
 use super::options::Options;
 use super::places::{Places, name};
@@ -138,8 +138,14 @@ async fn execute(control: &Control, request: Request<RequestBody>) -> Result<Str
         "/resume" => inject(Fault::Resume, "runs on (SIGCONT)"),
         "/restart" => inject(Fault::Restart, "was started again"),
         "/damage" => inject(Fault::Damage, "was started again with a damaged log"),
+        "/destroy" => inject(Fault::Destroy, "is gone for good, with its data"),
+        "/add" => {
+            let node = cluster.live.add_machine().await?;
+            Ok(format!("node {node} was started, and joins as a replica"))
+        }
+        "/replicas" => add_replicas(cluster, argument.parse()?).await,
         "/partition" => {
-            let topology = Topology::parse(&argument, cluster.plan.places.count())?;
+            let topology = Topology::parse(&argument, cluster.members.lock().last())?;
             cluster.live.partition(&topology);
             Ok(format!("cut: {topology}"))
         }
@@ -152,7 +158,7 @@ async fn execute(control: &Control, request: Request<RequestBody>) -> Result<Str
 }
 
 fn inject(cluster: &Cluster, node: &str, fault: fn(usize) -> Fault, done: &str) -> Result<String> {
-    let node = node_number(node, cluster.plan.places.count())?;
+    let node = node_number(node, cluster.members.lock().last())?;
     let (fault, life) = (fault(node), cluster.members.lock().life(node));
     let needs_process = matches!(fault, Fault::Pause(_) | Fault::Resume(_));
     ensure!(
@@ -166,12 +172,23 @@ fn inject(cluster: &Cluster, node: &str, fault: fn(usize) -> Fault, done: &str) 
     Ok(format!("node {node} {done}"))
 }
 
+/// Adds machines until there are `wanted` more than the cluster has votes.
+async fn add_replicas(cluster: &Cluster, wanted: usize) -> Result<String> {
+    let present = cluster.members.lock().present().len();
+    let missing = (cluster.plan.founders + wanted).saturating_sub(present);
+    for _ in 0..missing {
+        cluster.live.add_machine().await?;
+    }
+    Ok(format!("replicas added: {missing}"))
+}
+
 /// Starts, resumes and reconnects every member that needs it.
 fn restore(cluster: &Cluster) -> Result<String> {
     let mut repairs = Vec::new();
-    for node in cluster.plan.places.members() {
+    let present = cluster.members.lock().present();
+    for node in present {
         match cluster.members.lock().life(node) {
-            Life::Runs => {}
+            Life::Runs | Life::Destroyed => {}
             Life::Paused => repairs.push(format!("resumed node {node}")),
             Life::Killed => repairs.push(format!("started node {node}")),
         }
@@ -191,18 +208,19 @@ fn restore(cluster: &Cluster) -> Result<String> {
 
 async fn wait(cluster: &Cluster) -> Result<String> {
     cluster.wait_until_serving().await?;
-    let places = cluster.plan.places;
+    let (places, present) = (cluster.plan.places, cluster.members.lock().present());
     let line = |node| format!("node {node} serves at http://{}", places.client(node));
-    let lines: Vec<_> = places.members().map(line).collect();
+    let lines: Vec<_> = present.iter().copied().map(line).collect();
     // No scheme, because etcdctl 3.4's `endpoint status` would send the whole URL as the HTTP/2 authority.
-    let endpoints: Vec<_> = places.members().map(|node| places.client(node)).collect();
+    let endpoints: Vec<_> = present.iter().map(|node| places.client(*node)).collect();
     let (lines, endpoints) = (lines.join("\n"), endpoints.join(","));
     Ok(format!("{lines}\n\nexport ETCDCTL_ENDPOINTS={endpoints}"))
 }
 
 async fn status(cluster: &Cluster) -> String {
     let mut lines = vec![STATUS_HEADER.to_owned()];
-    for node in cluster.plan.places.members() {
+    let listed = cluster.members.lock().listed();
+    for node in listed {
         let pid = cluster.members.lock().pid(node);
         let pid = pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
         let life = cluster.members.lock().life(node);
@@ -211,6 +229,7 @@ async fn status(cluster: &Cluster) -> String {
             Life::Runs => ("runs", report(cluster, node).await),
             Life::Paused => ("paused", Ok(String::new())),
             Life::Killed => ("dead", Ok(String::new())),
+            Life::Destroyed => ("destroyed", Ok(String::new())),
         };
         let report = report.unwrap_or_else(|error| error.to_string());
         let (name, address) = (name(node), cluster.plan.places.client(node));
@@ -230,7 +249,12 @@ async fn report(cluster: &Cluster, node: usize) -> Result<String> {
         _ => String::new(),
     };
     let applied = it.applied.map_or(0, |at| at.index);
-    Ok(columns(&it.role, it.term, applied, it.revision, &hash))
+    let roster = observer.roster(HASH_TIMEOUT).await.unwrap_or_default();
+    let is_replica = roster
+        .iter()
+        .any(|own| own.id == it.member_id && own.is_replica);
+    let role = if is_replica { "replica" } else { &it.role };
+    Ok(columns(role, it.term, applied, it.revision, &hash))
 }
 
 async fn etcd_report(cluster: &Cluster, node: usize) -> Result<String> {

@@ -14,6 +14,8 @@ pub(super) enum Fault {
     Resume(usize),
     /// Kills a member, damages its log, and starts it again.
     Damage(usize),
+    /// Kills a member for good, and deletes its data.
+    Destroy(usize),
     /// Cuts all of a member's links, in both directions.
     Cut(usize),
     Heal(usize),
@@ -34,6 +36,22 @@ struct Asked {
 }
 
 impl Fault {
+    /// The members that it names.
+    pub(super) fn members(self) -> Vec<usize> {
+        match self {
+            Self::Kill(member)
+            | Self::Restart(member)
+            | Self::Pause(member)
+            | Self::Resume(member)
+            | Self::Damage(member)
+            | Self::Destroy(member)
+            | Self::Cut(member)
+            | Self::Heal(member) => vec![member],
+            Self::ToggleLink(a, b) => vec![a, b],
+            Self::HealAll => Vec::new(),
+        }
+    }
+
     /// Whether a request needs to know the leader.
     pub(super) fn names_leader(body: &[u8]) -> bool {
         serde_json::from_slice(body).is_ok_and(|asked: Asked| {
@@ -59,6 +77,7 @@ impl Fault {
             "pause" => Self::Pause(member()?),
             "resume" => Self::Resume(member()?),
             "damage" => Self::Damage(member()?),
+            "destroy" => Self::Destroy(member()?),
             "cut" => Self::Cut(member()?),
             "heal" => Self::Heal(member()?),
             "toggle-link" => match (member()?, find(&asked.other)?) {
@@ -67,8 +86,7 @@ impl Fault {
             },
             "heal-all" => Self::HealAll,
             other => {
-                let known =
-                    "kill, restart, pause, resume, damage, cut, heal, toggle-link or heal-all";
+                let known = "kill, restart, pause, resume, damage, destroy, cut, heal, toggle-link or heal-all";
                 return Err(format!("unknown fault {other:?}: use {known}"));
             }
         })

@@ -3,19 +3,20 @@
 //! Events come from comparing two states, so a request that changes nothing reports nothing. They describe only
 //! processes and links. Whether the cluster has recovered is for the diagnosis to say.
 
-use super::members::{Life, Members};
+use super::machine::Life;
+use super::members::Members;
 use super::places::name;
 use quorate_diagnosis::events::Event;
 use quorate_diagnosis::text::listed;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Two members, the lower number first.
 type Link = (usize, usize);
 
 #[derive(Clone, Debug)]
 pub(super) struct FaultsInEffect {
-    /// One per member, in order.
-    processes: Vec<ProcessState>,
+    /// By member. Those that were destroyed or removed are left out.
+    processes: BTreeMap<usize, ProcessState>,
     /// The links that are cut in at least one direction.
     cuts: BTreeSet<Link>,
 }
@@ -30,11 +31,14 @@ struct ProcessState {
 impl FaultsInEffect {
     pub(super) fn of(members: &mut Members) -> Self {
         let cuts = members.cuts().map(|(a, b)| (a.min(b), a.max(b))).collect();
-        let places = members.places;
-        let processes = places.members().map(|member| ProcessState {
-            life: members.life(member),
-            pid: members.pid(member),
-            damages: members.damages(member),
+        let present = members.present().into_iter();
+        let processes = present.map(|member| {
+            let state = ProcessState {
+                life: members.life(member),
+                pid: members.pid(member),
+                damages: members.damages(member),
+            };
+            (member, state)
         });
         let processes = processes.collect();
         Self { processes, cuts }
@@ -43,12 +47,14 @@ impl FaultsInEffect {
     /// What has changed since `before`, as events at the time `t`.
     pub(super) fn events_since(&self, before: &Self, t: u64) -> Vec<Event> {
         let mut events = Vec::new();
-        let restored = Vec::from_iter(before.cuts.difference(&self.cuts).copied());
+        let mut restored = Vec::from_iter(before.cuts.difference(&self.cuts).copied());
+        restored.retain(|(a, b)| self.processes.contains_key(a) && self.processes.contains_key(b));
         events.extend(links_text(&restored, "restored").map(|it| Event::new(t, "healed", it)));
 
         let mut cut = Vec::from_iter(self.cuts.difference(&before.cuts).copied());
-        for member in 1..=self.processes.len() {
-            if self.is_cut_off(member) && !before.is_cut_off(member) {
+        let cut_now = cut.clone();
+        for member in self.processes.keys().copied() {
+            if self.is_cut_off(member) && cut_now.iter().any(|link| touches(*link, member)) {
                 let detail = "Its links to the other members are cut, but not those to clients.";
                 events.push(fault(t, member, "cut off", detail));
                 cut.retain(|link| !touches(*link, member));
@@ -62,8 +68,26 @@ impl FaultsInEffect {
             ..Event::new(t, "fault", text)
         }));
 
-        for (member, (then, now)) in (1..).zip(before.processes.iter().zip(&self.processes)) {
-            events.extend(process_event(t, member, *then, *now));
+        for (member, then) in &before.processes {
+            events.extend(match self.processes.get(member) {
+                Some(now) => process_event(t, *member, *then, *now),
+                None => Some(fault(
+                    t,
+                    *member,
+                    "destroyed",
+                    "Its data is gone, and it won't come back.",
+                )),
+            });
+        }
+        for member in self
+            .processes
+            .keys()
+            .filter(|it| !before.processes.contains_key(it))
+        {
+            events.push(Event {
+                detail: "It is a new, empty machine, and asks to join the cluster.".to_owned(),
+                ..Event::new(t, "members", format!("{} was started", name(*member)))
+            });
         }
         events
     }
@@ -137,7 +161,7 @@ mod tests {
 
     fn with_cuts(cuts: &[Link]) -> FaultsInEffect {
         FaultsInEffect {
-            processes: vec![RUNS; 3],
+            processes: (1..=3).map(|member| (member, RUNS)).collect(),
             cuts: cuts.iter().copied().collect(),
         }
     }
@@ -162,10 +186,20 @@ mod tests {
     }
 
     #[test]
+    fn links_of_a_destroyed_machine_are_not_reported_as_restored() {
+        let (before, mut after) = (with_cuts(&[(1, 3), (2, 3)]), with_cuts(&[]));
+        after.processes.remove(&3);
+        assert_eq!(story(&before, &after), "n3 was destroyed");
+        assert_eq!(story(&after, &with_cuts(&[])), "n3 was started");
+    }
+
+    #[test]
     fn events_name_the_processes_that_changed() {
         let with_n2 = |(life, pid, damages)| {
             let mut state = with_cuts(&[]);
-            state.processes[1] = ProcessState { life, pid, damages };
+            state
+                .processes
+                .insert(2, ProcessState { life, pid, damages });
             state
         };
         let (runs, paused) = ((Life::Runs, Some(7), 0), (Life::Paused, Some(7), 0));

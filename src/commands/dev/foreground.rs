@@ -39,9 +39,14 @@ pub(super) async fn run(options: &Options, env: &Env) -> Result<u8> {
         .members()
         .map(|member| format!("http://{}", places.client(member)));
     let endpoints = urls.collect::<Vec<_>>().join(",");
-    let members = match places.count() {
-        1 => "1 member".to_owned(),
-        count => format!("{count} members"),
+    let counted = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    let members = match (options.members, options.replicas) {
+        (members, 0) => counted(members, "member"),
+        (voters, replicas) => format!(
+            "{} and {}",
+            counted(voters, "voter"),
+            counted(replicas, "replica")
+        ),
     };
     if !options.command.is_empty() {
         say(&format!("started {members}. The page is at {page}"));
@@ -89,8 +94,9 @@ fn summary(cluster: &Cluster) -> String {
 /// Returns the cluster and its leader once every member serves.
 async fn start(options: &Options, home: &Home, env: &Env) -> Result<(Cluster, usize)> {
     let is_interactive = options.command.is_empty();
-    let (places, page) = Places::claim(env, options.members.into(), is_interactive).await?;
-    let mut plan = Plan::isolated(places, home.path());
+    let count = usize::from(options.members + options.replicas);
+    let (places, page) = Places::claim(env, count, is_interactive).await?;
+    let mut plan = Plan::isolated(places, options.members.into(), home.path());
     plan.behind = options.chaos;
     if options.has_load() {
         plan.flags.extend(KEEPS_AN_HOUR.map(str::to_owned));

@@ -10,6 +10,7 @@
 //! | [`foreground`] [`daemon`] | `quorate dev` from start to end; `quorate dev --keep`, which the scripts control |
 //! | [`cluster`] | the running cluster that both use |
 //! | [`plan`] [`home`] [`places`] | the members' command lines; their data directory; their addresses |
+//! | [`machine`] | one member's process, data and proxies; building and destroying it |
 //! | [`members`] [`fault`] [`leader`] | the processes and their links; the faults that can be injected; finding the leader |
 //! | [`faults_in_effect`] | the events that say which processes and links have changed |
 //! | [`load`] [`missing`] [`samples`] | a write load that counts lost writes; why a write is missing; sample keys |
@@ -34,6 +35,7 @@ mod home;
 mod leader;
 mod live;
 mod load;
+mod machine;
 mod members;
 mod missing;
 mod observer;

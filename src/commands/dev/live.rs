@@ -5,7 +5,8 @@
 use super::fault::Fault;
 use super::faults_in_effect::FaultsInEffect;
 use super::load::Load;
-use super::members::{Life, Members};
+use super::machine::Life;
+use super::members::Members;
 use super::polling::{Pace, Polled, Polling, TICK};
 use super::status::Status;
 use parking_lot::Mutex;
@@ -42,6 +43,8 @@ pub(super) struct Live {
     load: Arc<Load>,
     status: watch::Sender<Status>,
     events: broadcast::Sender<Event>,
+    /// Held while a machine is being added, so that two don't get the same number.
+    adding: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Live {
@@ -53,6 +56,7 @@ impl Live {
             load,
             status: watch::Sender::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
+            adding: Arc::default(),
         }
     }
 
@@ -66,6 +70,7 @@ impl Live {
             etcd: ETCD_VERSION,
             mode: "write",
             dev: true,
+            flags: self.members.lock().factory.plan.shared_flags(),
             auth: false,
             cluster: "quorate dev".to_owned(),
             me: String::new(),
@@ -106,6 +111,20 @@ impl Live {
             }
             Ok(())
         })
+    }
+
+    /// Starts an empty machine that joins the cluster as a replica, and returns its number.
+    pub(super) async fn add_machine(&self) -> anyhow::Result<usize> {
+        let _turn = self.adding.lock().await;
+        let (factory, last, peers) = {
+            let members = self.members.lock();
+            (members.factory.clone(), members.last(), members.present())
+        };
+        anyhow::ensure!(!peers.is_empty(), "no member is left to join");
+        let number = factory.next_number(last).await?;
+        let machine = factory.build(number, &peers).await?;
+        self.change(|members| members.add(number, machine))?;
+        Ok(number)
     }
 
     /// Replaces the current partitions with `topology`, and reports what that has changed.
@@ -188,8 +207,8 @@ impl Live {
     fn write_to_cut_off_leaders(&self, frame: &Frame) {
         let members = self.members.lock();
         for member in members
-            .places
-            .members()
+            .present()
+            .into_iter()
             .filter(|member| members.is_cut_off(*member))
         {
             let id = members.id(member);
@@ -221,15 +240,17 @@ impl Live {
     /// Adds what the members can't report themselves: killed and paused processes, partitions and the load's counts.
     fn complete(&self, frame: &mut Frame) {
         let mut members = self.members.lock();
-        for member in members.places.members() {
+        for member in members.listed() {
             let id = members.id(member);
             let Some(state) = frame.of.iter_mut().find(|it| it.id == id) else {
                 continue;
             };
             state.role = match members.life(member) {
+                Life::Runs if state.evidence.responds_since == 0 => "starting",
                 Life::Runs => state.role,
                 Life::Paused => "paused",
                 Life::Killed => "killed",
+                Life::Destroyed => "destroyed",
             };
             let cut = members.is_isolated(member);
             state.controls = Some(Controls { cut });

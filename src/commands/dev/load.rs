@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-/// There are two writers per member, so that one hung member never blocks all writers.
+/// There are two writers per initial voter, so that one hung member never blocks all writers.
 const WRITERS_PER_MEMBER: usize = 2;
 /// The time between two writes of one writer. That makes about 200 writes a second in total with three members.
 const WRITE_INTERVAL: Duration = Duration::from_millis(30);
@@ -59,7 +59,7 @@ type Writes = BTreeMap<u64, Write>;
 
 /// The built-in write load. It has no task of its own, so it runs only while one of its methods is awaited.
 pub(super) struct Load {
-    /// One per member, each with a timeout.
+    /// One for every number that a member can get, each with a timeout.
     clients: Vec<Client>,
     members: Arc<Mutex<Members>>,
     books: Mutex<Books>,
@@ -114,7 +114,7 @@ impl Load {
 
     /// Writes forever.
     pub(super) async fn write(&self) {
-        let writers = 0..WRITERS_PER_MEMBER * self.clients.len();
+        let writers = 0..WRITERS_PER_MEMBER * self.members.lock().factory.plan.founders;
         join_all(writers.map(|writer| self.writer(writer))).await;
     }
 
@@ -265,9 +265,11 @@ impl Load {
     /// just run into our own timeout, and the measured wait would then reflect that timeout instead of the cluster's
     /// downtime.
     fn client(&self, turn: usize) -> &Client {
-        let usable = self.members.lock().usable();
+        let mut members = self.members.lock();
+        let usable = Some(members.usable()).filter(|it| !it.is_empty());
+        let usable = usable.unwrap_or_else(|| members.present());
         match usable.len() {
-            0 => &self.clients[turn % self.clients.len()],
+            0 => &self.clients[0],
             count => &self.clients[usable[turn % count] - 1],
         }
     }

@@ -4,155 +4,155 @@
 //! can still reach a member that is cut off and see its view of the cluster.
 
 use super::fault::Fault;
+use super::machine::{Factory, Life, Machine};
 use super::places::{Places, name};
-use super::plan::Plan;
 use anyhow::{Context, Result, bail, ensure};
-use quorate_base::layout::Layout;
-use quorate_fault_injection::damage::flip_record;
-use quorate_fault_injection::links::diallers::Diallers;
 use quorate_fault_injection::links::link_state::{Cut, LinkStates};
-use quorate_fault_injection::links::network_conditions::NetworkConditions;
-use quorate_fault_injection::links::proxy::{Proxy, Source, Target};
 use quorate_fault_injection::links::topology::Topology;
 use quorate_fault_injection::process::Process;
 use quorate_fault_injection::process_handle::Signal;
-use rand::rngs::StdRng;
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use quorate_node::Member;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-/// The running members, numbered from 1. Dropping this kills them.
-#[derive(Debug)]
+/// The members that `quorate dev` runs, numbered from 1. Dropping this kills them.
 pub(super) struct Members {
     pub(super) places: Places,
-    members: Vec<MemberProcess>,
-    conditions: Arc<NetworkConditions>,
+    pub(super) factory: Factory,
+    machines: BTreeMap<usize, Machine>,
     /// The directed links that are cut, as `(from, to)`.
     cuts: BTreeSet<(usize, usize)>,
     /// The members that were explicitly cut off. Their links stay cut when another member is healed.
     isolated: BTreeSet<usize>,
-    _proxies: Vec<Proxy>,
-    /// Holds the data directories. `None` for etcd.
-    home: Option<PathBuf>,
-}
-
-#[derive(Debug)]
-struct MemberProcess {
-    process: Process,
-    /// The member ID, or 0 until it is known.
-    id: u64,
-    damages: u64,
-}
-
-/// The state of a member's process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Life {
-    Runs,
-    Paused,
-    Killed,
 }
 
 impl Members {
-    pub(super) async fn start(plan: &Plan) -> Result<Self> {
-        let places = plan.places;
-        let conditions = NetworkConditions::new(0);
-        let diallers = Arc::new(Diallers::default());
-        let (mut members, mut proxies) = (Vec::new(), Vec::new());
-        let mut open = async |listen: String, source, node| -> Result<_> {
-            let address = places.peer(node);
-            let proxy = Proxy::open(&listen, source, Target { node, address }, &conditions).await?;
-            let address = proxy.address();
-            proxies.push(proxy);
-            Ok(address)
-        };
-        for member in places.members() {
-            let mut dials = Vec::new();
-            if plan.is_etcd() {
-                // etcd has no `--peer-dial`, so all its peers share one proxy.
-                open(
-                    places.etcd_proxy(member),
-                    Source::Any(diallers.clone()),
-                    member,
-                )
-                .await?;
-            } else {
-                for to in places.others(member) {
-                    let proxy =
-                        open(format!("{}:0", places.ip()), Source::Node(member), to).await?;
-                    dials.push(format!("http://{}={proxy}", places.peer(to)));
-                }
-            }
-            let mut process = plan.process(member, &dials)?;
-            diallers.admit(member, process.identity());
-            process.start()?;
-            members.push(MemberProcess {
-                process,
-                id: 0,
-                damages: 0,
-            });
-        }
-        Ok(Self {
-            places,
-            members,
-            conditions,
+    pub(super) async fn start(factory: Factory) -> Result<Self> {
+        let initial = factory.initial();
+        let mut members = Self {
+            places: factory.plan.places,
+            factory,
+            machines: BTreeMap::new(),
             cuts: BTreeSet::new(),
             isolated: BTreeSet::new(),
-            _proxies: proxies,
-            home: (!plan.is_etcd()).then(|| plan.home.clone()),
-        })
+        };
+        for number in &initial {
+            let machine = members.factory.build(*number, &initial).await?;
+            members.add(*number, machine)?;
+        }
+        Ok(members)
+    }
+
+    /// Starts a machine. It can't reach the members that are cut off.
+    pub(super) fn add(&mut self, number: usize, mut machine: Machine) -> Result<()> {
+        if !machine.is_destroyed {
+            machine.process.start()?;
+        }
+        self.machines.insert(number, machine);
+        for other in &self.isolated {
+            self.cuts.extend([(number, *other), (*other, number)]);
+        }
+        self.enforce_cuts(None);
+        Ok(())
     }
 
     /// Asks every member to shut down, without waiting.
     pub(super) fn terminate(&mut self) {
-        for member in &mut self.members {
+        for (number, machine) in &mut self.machines {
             // Both calls fail only if the process isn't running.
-            drop(member.process.reaped().signal(Signal::TERM));
-            drop(member.process.resume());
+            drop(machine.process.reaped().signal(Signal::TERM));
+            drop(machine.process.resume());
+            if machine.is_removed {
+                // If this fails, the next run starts the member, and reports why it exits.
+                drop(self.factory.retire(*number));
+            }
         }
     }
 
     /// Kills all members permanently.
     pub(super) fn end(&mut self) {
         // Signal all of them first, so that they exit in parallel.
-        for member in &mut self.members {
-            member.process.signal_kill();
+        for machine in self.machines.values_mut() {
+            machine.process.signal_kill();
         }
-        self.members.clear();
+        self.machines.clear();
     }
 
     /// Fails if a member has exited. The error quotes the last line of its log.
     pub(super) fn all_run(&mut self) -> Result<()> {
-        for (member, number) in self.members.iter_mut().zip(1..) {
-            if member.process.pid().is_none() {
-                bail!(
-                    "{} exited: {}",
-                    name(number),
-                    last_line(member.process.log())
-                );
+        for number in self.present() {
+            let process = self.process(number)?;
+            if process.pid().is_none() {
+                bail!("{} exited: {}", name(number), last_line(process.log()));
             }
         }
         Ok(())
     }
 
     pub(super) fn learn_id(&mut self, member: usize, id: u64) {
-        if let Some(member) = member
-            .checked_sub(1)
-            .and_then(|at| self.members.get_mut(at))
-        {
-            member.id = id;
+        if let Some(machine) = self.machines.get_mut(&member) {
+            machine.id = id;
         }
+    }
+
+    /// Learns from the cluster's member list which machines have joined, vote, or were removed. A later list can take
+    /// a removal back, because this one may come from a member that is behind.
+    ///
+    /// Adds the names that joining members haven't published yet, so that the page doesn't show their IDs.
+    pub(super) fn follow(&mut self, roster: &mut [Member]) {
+        for (number, machine) in &mut self.machines {
+            // The URL of a machine that doesn't run may have passed to a member that the user has started.
+            let url = format!("http://{}", self.places.peer(*number));
+            let owner = roster.iter().find(|it| it.peer_urls.contains(&url));
+            if let Some(owner) = owner.filter(|_| machine.id == 0 || machine.life() == Life::Runs) {
+                machine.id = owner.id;
+            }
+            let listed = roster.iter_mut().find(|it| it.id == machine.id);
+            machine.votes = listed.as_ref().is_some_and(|it| !it.is_learner);
+            machine.is_removed = listed.is_none() && (machine.id != 0 || machine.is_destroyed);
+            if let Some(member) = listed.filter(|it| it.name.is_empty()) {
+                member.name = name(*number);
+            }
+        }
+    }
+
+    /// The highest number in use.
+    pub(super) fn last(&self) -> usize {
+        self.machines.keys().next_back().copied().unwrap_or(0)
+    }
+
+    /// The machines that are in the cluster or are joining it, even if they were destroyed.
+    pub(super) fn listed(&self) -> Vec<usize> {
+        self.numbers(|it| !it.is_removed)
+    }
+
+    /// The machines that faults can hit.
+    pub(super) fn present(&self) -> Vec<usize> {
+        self.numbers(|it| !it.is_removed && !it.is_destroyed)
+    }
+
+    /// The machines that are present and vote.
+    pub(super) fn voters(&self) -> Vec<usize> {
+        self.numbers(|it| it.votes && !it.is_destroyed)
+    }
+
+    fn numbers(&self, test: impl Fn(&Machine) -> bool) -> Vec<usize> {
+        let found = self.machines.iter().filter(|(_, it)| test(it));
+        found.map(|(number, _)| *number).collect()
+    }
+
+    fn others(&self, member: usize) -> impl Iterator<Item = usize> + use<> {
+        self.present().into_iter().filter(move |it| *it != member)
     }
 
     /// Looks a member up by name or ID.
     pub(super) fn find(&self, word: &str) -> Option<usize> {
-        self.places
-            .members()
-            .find(|number| name(*number) == word || self.id_text(*number) == word)
+        let mut numbers = self.machines.keys().copied();
+        numbers.find(|number| name(*number) == word || self.id_text(*number) == word)
     }
 
     pub(super) fn id(&self, member: usize) -> u64 {
-        let found = member.checked_sub(1).and_then(|at| self.members.get(at));
-        found.map_or(0, |member| member.id)
+        self.machines.get(&member).map_or(0, |it| it.id)
     }
 
     /// A member's ID in the format that the page uses.
@@ -165,25 +165,20 @@ impl Members {
     }
 
     pub(super) fn life(&mut self, member: usize) -> Life {
-        let Ok(process) = self.process(member) else {
-            return Life::Killed;
-        };
-        match (process.pid(), process.is_paused() || process.is_stopped()) {
-            (None, _) => Life::Killed,
-            (Some(_), true) => Life::Paused,
-            (Some(_), false) => Life::Runs,
-        }
+        let machine = self.machines.get_mut(&member);
+        machine.map_or(Life::Killed, Machine::life)
     }
 
     /// How often the member's log has been damaged.
     pub(super) fn damages(&self, member: usize) -> u64 {
-        let found = member.checked_sub(1).and_then(|at| self.members.get(at));
-        found.map_or(0, |member| member.damages)
+        self.machines.get(&member).map_or(0, |it| it.damages)
     }
 
     /// The directed links that are cut, as `(from, to)`.
     pub(super) fn cuts(&self) -> impl Iterator<Item = (usize, usize)> {
-        self.cuts.iter().copied()
+        let present = self.present();
+        let exists = move |(a, b): &(usize, usize)| present.contains(a) && present.contains(b);
+        self.cuts.iter().copied().filter(exists)
     }
 
     /// Whether the link between two members is cut.
@@ -193,8 +188,8 @@ impl Members {
 
     /// Whether all of a member's links are cut.
     pub(super) fn is_cut_off(&self, member: usize) -> bool {
-        let mut others = self.places.others(member);
-        !self.cuts.is_empty() && others.all(|other| self.is_cut(member, other))
+        let mut others = self.others(member);
+        self.cuts().next().is_some() && others.all(|other| self.is_cut(member, other))
     }
 
     /// Whether the member was explicitly cut off, rather than losing its links because its peers were.
@@ -208,13 +203,13 @@ impl Members {
         self.is_isolated(member) || self.cuts().any(is_own)
     }
 
-    /// The running members, the best connected first.
+    /// The running members that have joined, the best connected first.
     pub(super) fn living(&mut self) -> Vec<usize> {
-        let mut living: Vec<_> = self
-            .places
-            .members()
-            .filter(|member| self.life(*member) == Life::Runs)
-            .collect();
+        let mut living = self.present();
+        living.retain(|it| {
+            let has_joined = *it <= self.factory.plan.founders || self.id(*it) != 0;
+            has_joined && self.life(*it) == Life::Runs
+        });
         living.sort_by_key(|member| self.cuts().filter(|(from, _)| from == member).count());
         living
     }
@@ -233,18 +228,24 @@ impl Members {
             Fault::Kill(member) => self.life(member) == Life::Killed,
             Fault::Pause(member) => self.life(member) == Life::Paused,
             Fault::Restart(member) | Fault::Resume(member) => self.life(member) == Life::Runs,
+            Fault::Destroy(member) => self.life(member) == Life::Destroyed,
             Fault::Damage(_) => false,
             Fault::Cut(member) => self.is_cut_off(member),
             Fault::Heal(member) => self.cuts().all(|(from, _)| from != member),
             Fault::ToggleLink(a, b) => self.is_cut(a, b),
-            Fault::HealAll => self.cuts.is_empty() && self.living().len() == self.places.count(),
+            Fault::HealAll => {
+                let mut present = self.present().into_iter();
+                present.all(|it| self.life(it) == Life::Runs) && self.cuts().next().is_none()
+            }
         }
     }
 
     /// Makes the proxies drop traffic on the partitioned links, except for traffic to the member `still_hearing`.
     pub(super) fn enforce_cuts(&self, still_hearing: Option<usize>) {
         let cuts = self.cuts().filter(|(_, to)| Some(*to) != still_hearing);
-        self.conditions.set(&LinkStates::cut(cuts, Cut::Drop));
+        self.factory
+            .conditions
+            .set(&LinkStates::cut(cuts, Cut::Drop));
     }
 
     /// Replaces the current partitions with `topology`, effective immediately.
@@ -258,6 +259,10 @@ impl Members {
     ///
     /// Fails if the fault doesn't apply to the member's current state.
     pub(super) fn inject(&mut self, fault: Fault) -> Result<()> {
+        for member in fault.members() {
+            self.check_present(member)?;
+        }
+        let is_alone = self.present().len() == 1;
         match fault {
             Fault::Kill(member) => {
                 ensure!(
@@ -272,7 +277,16 @@ impl Members {
                 process.kill();
                 process.start()?;
             }
-            Fault::Damage(member) => self.damage(member)?,
+            Fault::Damage(member) => {
+                ensure!(!is_alone, "the only member has no copy to repair from");
+                self.factory
+                    .damage(member, machine(&mut self.machines, member)?)?;
+            }
+            Fault::Destroy(member) => {
+                self.isolated.remove(&member);
+                self.factory
+                    .destroy(member, machine(&mut self.machines, member)?)?;
+            }
             Fault::Pause(member) => {
                 ensure!(
                     self.life(member) == Life::Runs,
@@ -290,12 +304,9 @@ impl Members {
                 self.process(member)?.resume()?;
             }
             Fault::Cut(member) => {
-                ensure!(
-                    self.places.count() > 1,
-                    "the only member has no links to cut"
-                );
+                ensure!(!is_alone, "the only member has no links to cut");
                 self.isolated.insert(member);
-                for other in self.places.others(member) {
+                for other in self.others(member) {
                     self.cuts.extend([(member, other), (other, member)]);
                 }
             }
@@ -315,45 +326,39 @@ impl Members {
                     self.cuts.extend(both);
                 }
             }
-            Fault::HealAll => {
-                // Heal the links first, because starting a member can fail.
-                self.partition(&Topology::healed());
-                for member in self.places.members() {
-                    match self.life(member) {
-                        Life::Runs => {}
-                        Life::Paused => self.process(member)?.resume()?,
-                        Life::Killed => self.process(member)?.start()?,
-                    }
-                }
+            Fault::HealAll => self.heal_all()?,
+        }
+        Ok(())
+    }
+
+    fn heal_all(&mut self) -> Result<()> {
+        // Heal the links first, because starting a member can fail.
+        self.partition(&Topology::healed());
+        for member in self.present() {
+            match self.life(member) {
+                Life::Runs | Life::Destroyed => {}
+                Life::Paused => self.process(member)?.resume()?,
+                Life::Killed => self.process(member)?.start()?,
             }
         }
         Ok(())
     }
 
-    fn damage(&mut self, member: usize) -> Result<()> {
-        let home = self.home.as_ref().context("etcd would not start again")?;
-        ensure!(
-            self.places.count() > 1,
-            "the only member has no copy to repair from"
-        );
-        let dir = home.join(name(member)).join(Layout::Member);
-        let process = self.process(member)?;
-        process.kill();
-        let damaged = flip_record(&dir, &mut rand::make_rng::<StdRng>());
-        process.start()?;
-        damaged.context("cannot damage the log")?;
-        self.members[member - 1].damages += 1;
+    fn check_present(&mut self, member: usize) -> Result<()> {
+        let (machine, name) = (machine(&mut self.machines, member)?, name(member));
+        ensure!(!machine.is_destroyed, "{name} was destroyed");
+        ensure!(!machine.is_removed, "{name} was removed from the cluster");
         Ok(())
     }
 
     fn process(&mut self, member: usize) -> Result<&mut Process> {
-        let found = member
-            .checked_sub(1)
-            .and_then(|at| self.members.get_mut(at));
-        Ok(&mut found
-            .with_context(|| format!("unknown member {member}"))?
-            .process)
+        Ok(&mut machine(&mut self.machines, member)?.process)
     }
+}
+
+fn machine(machines: &mut BTreeMap<usize, Machine>, member: usize) -> Result<&mut Machine> {
+    let found = machines.get_mut(&member);
+    found.with_context(|| format!("unknown member {member}"))
 }
 
 #[allow(

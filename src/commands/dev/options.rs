@@ -11,11 +11,17 @@ use std::path::PathBuf;
 /// On exit, the members are stopped and their data is deleted.
 #[derive(Debug, Parser)]
 #[command(name = "quorate dev", bin_name = "quorate dev")]
-#[command(before_help = "Examples:\n  quorate dev --members 5\n  quorate dev -- go test ./...")]
+#[command(
+    before_help = "Examples:\n  quorate dev --members 5\n  quorate dev --replicas 2\n  quorate dev -- go test ./..."
+)]
 pub(super) struct Options {
-    /// The number of members, from 1 to 9
+    /// The number of voting members, from 1 to 9
     #[arg(long, alias = "nodes", value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     pub(super) members: u8,
+
+    /// The number of replicas, from 0 to 16. They serve clients without voting, and take the vote of a member that dies
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "keep", value_parser = clap::value_parser!(u8).range(..=16))]
+    pub(super) replicas: u8,
 
     /// Print the web page's URL without opening a browser
     #[arg(long)]

@@ -22,6 +22,8 @@ const ETCD_PROXY_PORT: usize = 21_000;
 /// The port offset for clusters on other loopback addresses. It is needed because a server that listens on 0.0.0.0:2379
 /// occupies that port on every address.
 const SHIFT: u16 = 20_000;
+/// The highest number that a member can get. Numbers aren't reused.
+const MEMBERS_MAX: usize = 32;
 /// How many addresses to try before giving up.
 const TRIES: u32 = 64;
 
@@ -92,19 +94,34 @@ impl Places {
     }
 
     async fn are_free(self, env: &Env) -> bool {
-        self.busy_among(env, &[CLIENT_PORT, PEER_PORT, BEHIND_PORT])
+        let ports = [CLIENT_PORT, PEER_PORT, BEHIND_PORT];
+        self.busy_among(env, self.members(), &ports)
+            .await
+            .is_empty()
+    }
+
+    /// Whether a member that is added could listen on its addresses.
+    pub(super) async fn is_free(self, env: &Env, member: usize) -> bool {
+        let ports = [CLIENT_PORT, PEER_PORT];
+        self.busy_among(env, member..=member, &ports)
             .await
             .is_empty()
     }
 
     /// The client and peer addresses that another program is using.
     pub(super) async fn busy(self, env: &Env) -> Vec<String> {
-        self.busy_among(env, &[CLIENT_PORT, PEER_PORT]).await
+        self.busy_among(env, self.members(), &[CLIENT_PORT, PEER_PORT])
+            .await
     }
 
-    async fn busy_among(self, env: &Env, ports: &[u16]) -> Vec<String> {
+    async fn busy_among(
+        self,
+        env: &Env,
+        members: RangeInclusive<usize>,
+        ports: &[u16],
+    ) -> Vec<String> {
         let mut busy = Vec::new();
-        for member in self.members() {
+        for member in members {
             for address in ports.iter().map(|port| self.of(member, *port)) {
                 if env.network.listen(&address).await.is_err() {
                     busy.push(address);
@@ -118,13 +135,14 @@ impl Places {
         self.count
     }
 
+    /// The members that the cluster starts with.
     pub(super) fn members(self) -> RangeInclusive<usize> {
         1..=self.count
     }
 
-    /// All members but this one.
-    pub(super) fn others(self, member: usize) -> impl Iterator<Item = usize> {
-        self.members().filter(move |other| *other != member)
+    /// Every number that a member can get.
+    pub(super) fn slots(self) -> RangeInclusive<usize> {
+        1..=MEMBERS_MAX.max(self.count)
     }
 
     pub(super) fn ip(self) -> Ipv4Addr {

@@ -15,6 +15,12 @@ const ETCD_TIMERS: [&str; 3] = [
     "--election-timeout=300",
     "--pre-vote",
 ];
+/// The settings that let new machines join. The short timeout lets a viewer see a vote move, and is still longer than
+/// any fault of a storm.
+const GROWTH: [(&str, &str); 2] = [
+    ("QUORATE_ALLOW_UNPROVEN_JOIN", "true"),
+    ("QUORATE_REPLACE_AFTER", "5s"),
+];
 
 /// The program that the members run.
 #[derive(Clone, Debug)]
@@ -28,6 +34,10 @@ pub(super) enum Server {
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) places: Places,
+    /// The members up to this number found the cluster as its voters. The others join as replicas.
+    pub(super) founders: usize,
+    /// Whether the members run this program. Another one may reject the settings for joining.
+    pub(super) can_grow: bool,
     /// Holds each member's data and log: `n1/`, `n1.log`, and so on.
     pub(super) home: PathBuf,
     server: Server,
@@ -50,9 +60,11 @@ pub(super) fn foreign_variables() -> Vec<String> {
 
 impl Plan {
     /// The cluster of `quorate dev`, which ignores the environment.
-    pub(super) fn isolated(places: Places, home: &Path) -> Self {
+    pub(super) fn isolated(places: Places, founders: usize, home: &Path) -> Self {
         Self {
             places,
+            founders,
+            can_grow: true,
             home: home.to_owned(),
             server: Server::This,
             token: "quorate-dev",
@@ -66,14 +78,22 @@ impl Plan {
     /// program.
     pub(super) fn kept(places: Places, home: &Path, etcd: bool) -> Self {
         let named = |variable| std::env::var_os(variable).map(PathBuf::from);
+        let server = match etcd {
+            true => Server::Etcd(named("ETCD_BIN").unwrap_or_else(|| "etcd".into())),
+            false => named("QUORATE_BIN").map_or(Server::This, Server::Quorate),
+        };
         Self {
-            server: match etcd {
-                true => Server::Etcd(named("ETCD_BIN").unwrap_or_else(|| "etcd".into())),
-                false => named("QUORATE_BIN").map_or(Server::This, Server::Quorate),
+            can_grow: match &server {
+                Server::This => true,
+                Server::Quorate(program) => {
+                    program.canonicalize().ok() == std::env::current_exe().ok()
+                }
+                Server::Etcd(_) => false,
             },
+            server,
             token: "laboratory",
             hidden: Vec::new(),
-            ..Self::isolated(places, home)
+            ..Self::isolated(places, places.count(), home)
         }
     }
 
@@ -81,16 +101,32 @@ impl Plan {
         matches!(self.server, Server::Etcd(_))
     }
 
-    /// Where a member itself listens for clients.
+    /// The flags that give a member that the user starts the same settings as the others.
+    pub(super) fn shared_flags(&self) -> Vec<String> {
+        let flag = |(variable, value): (&str, &str)| {
+            let name = variable.trim_start_matches("QUORATE_").to_lowercase();
+            format!("--{}={value}", name.replace('_', "-"))
+        };
+        let growth = GROWTH.into_iter().filter(|_| self.can_grow).map(flag);
+        self.flags.iter().cloned().chain(growth).collect()
+    }
+
+    /// Where a member itself listens for clients. A machine that is added later has no chaos proxy.
     pub(super) fn direct(&self, member: usize) -> String {
-        match self.behind {
+        match self.behind && member <= self.places.count() {
             true => self.places.behind(member),
             false => self.places.client(member),
         }
     }
 
-    /// A member's process, not started yet. `dials` has the entries of its `--peer-dial`.
-    pub(super) fn process(&self, member: usize, dials: &[String]) -> Result<Process> {
+    /// A member's process, not started yet. `dials` has the entries of its `--peer-dial`. Unless the member is a
+    /// founder, it joins through `peers`.
+    pub(super) fn process(
+        &self,
+        member: usize,
+        dials: &[String],
+        peers: &[usize],
+    ) -> Result<Process> {
         let (program, mut arguments) = match &self.server {
             Server::This => (
                 std::env::current_exe().context("cannot find the path of this program")?,
@@ -99,7 +135,7 @@ impl Plan {
             Server::Quorate(program) => (program.clone(), vec!["serve".to_owned()]),
             Server::Etcd(program) => (program.clone(), ETCD_TIMERS.map(str::to_owned).into()),
         };
-        arguments.extend(self.member_flags(member));
+        arguments.extend(self.member_flags(member, peers));
         if !dials.is_empty() {
             arguments.push(format!("--peer-dial={}", dials.join(",")));
         }
@@ -107,11 +143,18 @@ impl Plan {
         let log = self.home.join(format!("{}.log", name(member)));
         // Start the members with `--ui write`, because the page of `dev` offers undo, and a member runs an undo only in
         // that mode. Set it through the variable, because etcd would reject the flag.
-        let sets_ui = |flag: &String| flag.trim_start_matches('-').split('=').next() == Some("ui");
-        let ui = (!self.flags.iter().any(sets_ui)).then(|| ("QUORATE_UI".into(), "write".into()));
+        let mut variables = vec![("QUORATE_UI", "write")];
+        // The members of a `--keep` cluster inherit the user's own values.
+        let is_inherited = |name| self.hidden.is_empty() && std::env::var_os(name).is_some();
+        variables.extend(
+            GROWTH
+                .iter()
+                .filter(|it| self.can_grow && !is_inherited(it.0)),
+        );
+        let variables = variables.into_iter().map(|it| (it.0.into(), it.1.into()));
         let process = Process::new(program, arguments, log)
             .without_environment(self.hidden.clone())
-            .with_environment(ui.into_iter().collect());
+            .with_environment(variables.collect());
         Ok(match self.server {
             // A process started with the `MEMBER` subcommand exits by itself when its parent does. So it doesn't need
             // `killed_with_parent`, which depends on the `setpriv` program.
@@ -120,16 +163,14 @@ impl Plan {
         })
     }
 
-    fn member_flags(&self, member: usize) -> [String; 8] {
+    fn member_flags(&self, member: usize, peers: &[usize]) -> Vec<String> {
         let places = self.places;
         // etcd dials the URL that a peer advertises, so each etcd member must advertise its proxy.
         let advertised = |member| match self.is_etcd() {
             true => places.etcd_proxy(member),
             false => places.peer(member),
         };
-        let initial_member = |other| format!("{}=http://{}", name(other), advertised(other));
-        let initial_members: Vec<String> = places.members().map(initial_member).collect();
-        [
+        let mut flags = vec![
             format!("--name={}", name(member)),
             format!("--data-dir={}", self.home.join(name(member)).display()),
             format!("--listen-client-urls=http://{}", self.direct(member)),
@@ -139,8 +180,17 @@ impl Plan {
                 "--initial-advertise-peer-urls=http://{}",
                 advertised(member)
             ),
-            format!("--initial-cluster={}", initial_members.join(",")),
-            format!("--initial-cluster-token={}", self.token),
-        ]
+        ];
+        if member <= self.founders {
+            let founder = |other| format!("{}=http://{}", name(other), advertised(other));
+            let founders = Vec::from_iter((1..=self.founders).map(founder));
+            flags.push(format!("--initial-cluster={}", founders.join(",")));
+            flags.push(format!("--initial-cluster-token={}", self.token));
+        } else {
+            let others = peers.iter().filter(|it| **it != member);
+            let urls = Vec::from_iter(others.map(|it| format!("http://{}", places.peer(*it))));
+            flags.push(format!("--join={}", urls.join(",")));
+        }
+        flags
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Each member has its own task, so that a paused member doesn't delay the others' reports.
 
-use super::members::{Life, Members};
+use super::machine::Life;
+use super::members::Members;
 use super::observer::ExternalObserver;
 use parking_lot::Mutex;
 use quorate_base::env::Env;
@@ -92,12 +93,27 @@ impl Polling {
         self.polled.clone()
     }
 
-    /// Follows the member list forever.
+    /// Follows the member list forever. A change of the voters is picked up in the next round, so that the page shows a
+    /// vote moving when it happens.
     pub(super) async fn run(&mut self) {
-        loop {
-            sleep(ROSTER_INTERVAL).await;
-            self.refresh().await;
+        let mut rounds = self.pace.rounds.subscribe();
+        let (mut voters, mut refreshed) = (Vec::new(), Instant::now());
+        while rounds.changed().await.is_ok() {
+            let before = std::mem::replace(&mut voters, self.reported_voters());
+            if before != voters || refreshed.elapsed() >= ROSTER_INTERVAL {
+                refreshed = Instant::now();
+                self.refresh().await;
+            }
         }
+    }
+
+    fn reported_voters(&self) -> Vec<Vec<NodeId>> {
+        let polled = self.polled.lock();
+        let reports = polled
+            .reports
+            .values()
+            .filter_map(|(_, seen)| seen.response.as_ref());
+        reports.map(|it| it.voters.clone()).collect()
     }
 
     /// Updates the member list. If no member answers, the previous list stays.
@@ -105,6 +121,11 @@ impl Polling {
         let Some(mut roster) = self.ask_for_roster().await else {
             return;
         };
+        // A member that is still joining has no list yet.
+        if roster.is_empty() {
+            return;
+        }
+        self.members.lock().follow(&mut roster);
         roster.sort_by(|a, b| a.name.cmp(&b.name));
         self.poll_exactly(&roster).await;
         self.polled.lock().roster = roster;
@@ -127,13 +148,12 @@ impl Polling {
 
     /// Polls the members that `quorate dev` has started, and those in `roster` that the user has added.
     async fn poll_exactly(&mut self, roster: &[Member]) {
-        let places = self.members.lock().places;
-        let mut wanted =
-            BTreeMap::from_iter(places.members().map(|it| (places.peer(it), Some(it))));
-        let own: Vec<NodeId> = places
-            .members()
-            .map(|it| self.members.lock().id(it))
-            .collect();
+        let (places, listed) = {
+            let members = self.members.lock();
+            (members.places, members.listed())
+        };
+        let mut wanted = BTreeMap::from_iter(listed.iter().map(|it| (places.peer(*it), Some(*it))));
+        let own = Vec::from_iter(listed.iter().map(|it| self.members.lock().id(*it)));
         let added = roster.iter().filter(|it| !own.contains(&it.id));
         for address in added.filter_map(|it| it.peer_urls.first()?.strip_prefix("http://")) {
             // The address can already be in `wanted`, because an added member can reuse that of a member that was

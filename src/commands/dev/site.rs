@@ -39,7 +39,7 @@ struct Inner {
     members: Arc<Mutex<Members>>,
     live: Live,
     storm: Arc<Storm>,
-    /// One per member, in order.
+    /// One for every number that a member can get, in order.
     upstream: Vec<Upstream>,
 }
 
@@ -89,8 +89,15 @@ impl Inner {
         let path = request.uri().path();
         let not_allowed = |text| refusal(StatusCode::METHOD_NOT_ALLOWED, text);
         match (path, request.method()) {
-            ("/dev/fault", &Method::POST) => return self.inject(request.into_body()).await,
+            ("/dev/fault", &Method::POST) => {
+                return respond(self.inject(request.into_body()).await);
+            }
             ("/dev/fault", _) => return not_allowed("use POST to inject a fault"),
+            ("/dev/machine", &Method::POST) => {
+                let added = self.live.add_machine().await;
+                return respond(added.map(|number| json!({"name": name(number)})));
+            }
+            ("/dev/machine", _) => return not_allowed("use POST to add a machine"),
             ("/dev/storm", &Method::POST) => return self.start_storm(request.into_body()).await,
             ("/dev/storm", &Method::GET) => return self.storm_report(),
             ("/dev/storm", _) => {
@@ -126,16 +133,9 @@ impl Inner {
         answered.unwrap_or_else(|why| refusal(StatusCode::BAD_GATEWAY, &why))
     }
 
-    async fn inject(&self, body: RequestBody) -> Response<HttpBody> {
-        match self.try_inject(body).await {
-            Ok(response) => whole(StatusCode::OK, JSON, response.to_string()),
-            Err(error) => refusal(StatusCode::BAD_REQUEST, &format!("{error:#}")),
-        }
-    }
-
     /// If the request targets [`LEADER`], the response has the name of the member that was leading, so that a script
     /// can heal the same member later.
-    async fn try_inject(&self, body: RequestBody) -> anyhow::Result<Value> {
+    async fn inject(&self, body: RequestBody) -> anyhow::Result<Value> {
         let body = read_body(body).await.map_err(anyhow::Error::msg)?;
         let leader = match Fault::names_leader(&body) {
             true => Some(leader::find(&self.members, &self.network).await?),
@@ -172,6 +172,13 @@ impl Inner {
     fn storm_report(&self) -> Response<HttpBody> {
         let report = json!(self.storm.report());
         whole(StatusCode::OK, JSON, report.to_string())
+    }
+}
+
+fn respond(outcome: anyhow::Result<Value>) -> Response<HttpBody> {
+    match outcome {
+        Ok(response) => whole(StatusCode::OK, JSON, response.to_string()),
+        Err(error) => refusal(StatusCode::BAD_REQUEST, &format!("{error:#}")),
     }
 }
 

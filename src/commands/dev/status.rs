@@ -25,22 +25,22 @@ impl Default for Status {
 
 impl Status {
     pub(super) fn of(frame: &Frame, members: &Members) -> Self {
-        let places = members.places;
         let role = |member| {
             let standing = frame.of.iter().find(|it| it.id == members.id(member));
-            standing.map_or("removed", |standing| standing.role)
+            standing.map_or("starting", |standing| standing.role)
         };
         // Check the leader's own role too, because followers keep reporting a dead leader until they start an election.
-        let leader = places
-            .members()
+        let leader = members
+            .present()
+            .into_iter()
             .find(|member| members.id(*member) == frame.leader && role(*member) == "leader");
         let describe = |member| match role(member) {
-            role @ ("killed" | "paused" | "removed") => role,
+            role @ ("killed" | "paused" | "destroyed") => role,
             _ if members.is_cut_off(member) => "cut off",
             "silent" => "unreachable",
             role => role,
         };
-        let roles: Vec<_> = places.members().map(describe).collect();
+        let roles = Vec::from_iter(members.listed().into_iter().map(|it| (it, describe(it))));
         Self {
             leader,
             state: frame.verdict.status.clone(),
@@ -49,15 +49,20 @@ impl Status {
     }
 }
 
-/// Each member with its role. A larger cluster's followers are only counted, so that the status line fits in 80 columns.
-fn listed(roles: &[&str]) -> Vec<String> {
-    let followers = roles.iter().filter(|role| **role == "follower").count();
-    let counts_followers = roles.len() > 3 && followers > 1;
-    let named = (1..).zip(roles);
+/// Each member with its role. A larger cluster's followers and replicas are only counted, so that the status line fits in
+/// 80 columns.
+fn listed(roles: &[(usize, &str)]) -> Vec<String> {
+    let count = |role: &str| roles.iter().filter(|it| it.1 == role).count();
+    let mut counted = vec!["follower", "replica"];
+    counted.retain(|role| roles.len() > 3 && count(role) > 1);
+    let named = roles.iter().filter(|(_, role)| !counted.contains(role));
     named
-        .filter(|(_, role)| !counts_followers || **role != "follower")
-        .map(|(member, role)| format!("{} {role}", name(member)))
-        .chain(counts_followers.then(|| format!("{followers} followers")))
+        .map(|(member, role)| format!("{} {role}", name(*member)))
+        .chain(
+            counted
+                .iter()
+                .map(|role| format!("{} {role}s", count(role))),
+        )
         .collect()
 }
 
@@ -73,8 +78,14 @@ mod tests {
 
     #[test]
     fn followers_are_counted_only_in_a_larger_cluster() {
-        let roles = ["follower", "leader", "follower", "killed", "follower"];
-        assert_eq!(listed(&roles), ["n2 leader", "n4 killed", "3 followers"]);
+        let roles = [
+            "follower", "leader", "follower", "killed", "replica", "replica",
+        ];
+        let roles = Vec::from_iter((1..).zip(roles));
+        assert_eq!(
+            listed(&roles),
+            ["n2 leader", "n4 killed", "2 followers", "2 replicas"]
+        );
         assert_eq!(
             listed(&roles[..3]),
             ["n1 follower", "n2 leader", "n3 follower"]

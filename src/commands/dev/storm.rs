@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 use quorate_base::env::Randomness;
 use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -186,11 +187,17 @@ impl Storm {
     async fn inject_faults(&self) {
         let mut random = StdRng::seed_from_u64(self.randomness.next_u64());
         let status = self.live.status();
-        let count = self.members.lock().places.count();
         sleep(FIRST_FAULT_AFTER).await;
         loop {
-            let (fault, repair) = draw(&mut random, count, status.borrow().leader);
-            if !self.is_in_effect(fault) && self.live.inject(fault).is_ok() {
+            let (present, voters) = {
+                let members = self.members.lock();
+                (members.present(), members.voters())
+            };
+            let drawn = draw(&mut random, &present, &voters, status.borrow().leader);
+            if let Some((fault, repair)) = drawn
+                && !self.is_in_effect(fault)
+                && self.live.inject(fault).is_ok()
+            {
                 self.progress.lock().0.faults += 1;
                 sleep(Duration::from_millis(random.random_range(FAULT_MS))).await;
                 if self.is_in_effect(fault) {
@@ -241,21 +248,31 @@ pub(super) fn read_seconds(body: &[u8]) -> Result<u64, String> {
     }
 }
 
-/// A random fault, and its repair.
-fn draw(random: &mut StdRng, count: usize, leader: Option<usize>) -> (Fault, Fault) {
+/// A random fault, and its repair. `None` if no member is left.
+fn draw(
+    random: &mut StdRng,
+    present: &[usize],
+    voters: &[usize],
+    leader: Option<usize>,
+) -> Option<(Fault, Fault)> {
     let leader = leader.filter(|_| random.random_bool(LEADER_CHANCE));
-    let member = leader.unwrap_or_else(|| random.random_range(1..=count));
-    // A single member has no links.
-    match random.random_range(0..if count == 1 { 2 } else { 4 }) {
-        0 => (Fault::Kill(member), Fault::Restart(member)),
-        1 => (Fault::Pause(member), Fault::Resume(member)),
-        2 => (Fault::Cut(member), Fault::Heal(member)),
-        _ => {
-            let other = (member - 1 + random.random_range(1..count)) % count + 1;
+    let member = leader.or_else(|| present.choose(random).copied())?;
+    // Every link has a voter at one end, because replicas don't call each other.
+    let other = voters
+        .iter()
+        .copied()
+        .filter(|it| *it != member)
+        .choose(random);
+    let kinds = 2 + usize::from(present.len() > 1) + usize::from(other.is_some());
+    Some(match (random.random_range(0..kinds), other) {
+        (0, _) => (Fault::Kill(member), Fault::Restart(member)),
+        (1, _) => (Fault::Pause(member), Fault::Resume(member)),
+        (3, Some(other)) => {
             let toggle = Fault::ToggleLink(member.min(other), member.max(other));
             (toggle, toggle)
         }
-    }
+        _ => (Fault::Cut(member), Fault::Heal(member)),
+    })
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -282,7 +299,13 @@ mod tests {
     #[test]
     fn storm_draws_every_fault_with_a_bias_toward_the_leader() {
         let mut random = StdRng::seed_from_u64(1);
-        let drawn: Vec<_> = (0..2000).map(|_| draw(&mut random, 3, Some(2)).0).collect();
+        let drawn: Vec<_> = (0..2000)
+            .map(|_| {
+                draw(&mut random, &[1, 2, 3], &[1, 2, 3], Some(2))
+                    .unwrap()
+                    .0
+            })
+            .collect();
         let count = |fault| drawn.iter().filter(|drawn| **drawn == fault).count();
         let mut counted = 0;
         for kind in [Fault::Kill, Fault::Pause, Fault::Cut] {
@@ -296,5 +319,19 @@ mod tests {
             counted += count(Fault::ToggleLink(a, b));
         }
         assert_eq!(counted, drawn.len());
+    }
+
+    #[test]
+    fn storm_hits_only_members_and_links_that_exist() {
+        let mut random = StdRng::seed_from_u64(1);
+        let hit = (0..500).map(|_| {
+            draw(&mut random, &[2, 5, 6], &[2], None)
+                .unwrap()
+                .0
+                .members()
+        });
+        let hit = Vec::from_iter(std::collections::BTreeSet::from_iter(hit));
+        assert_eq!(hit, [&[2][..], &[2, 5], &[2, 6], &[5], &[6]]);
+        assert_eq!(draw(&mut random, &[], &[], None), None);
     }
 }

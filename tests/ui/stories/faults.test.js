@@ -383,8 +383,6 @@ test("a member that the user adds catches up, and can be promoted", async (t) =>
     await click(page, "Add a member…");
     const suggested = await page.getByRole("textbox", { name: "Name" }).inputValue();
     await page.getByRole("textbox", { name: "Name" }).fill("n4");
-    for (const name of ["Peer URL", "Client URL"])
-      await page.getByRole("textbox", { name }).fill(`http://127.0.0.1:${await freePort()}`);
     await click(page, "Add as a learner");
     await says(page, "n4 was added");
     // A member refuses to start with unknown variables of its own.
@@ -408,9 +406,49 @@ test("a member that the user adds catches up, and can be promoted", async (t) =>
     await says(page, HEALTHY);
     await control(page, "n2", "Kill").waitFor();
     assert.equal(await control(page, "n4", "Kill").count(), 0);
+    assert.equal(await page.getByRole("button", { name: /link between n\d and n4/ }).count(), 0);
+    await until(page, `feed.events.some(({ text }) => text === "n4 joined as a learner")`);
     assert.equal(suggested, "n4");
     await shot(page, "added-member");
   });
+});
+
+test("a destroyed voter's vote moves to a replica, and a new machine becomes the spare", async (t) => {
+  const { url } = await local(t, { replicas: 1, load: true });
+  const healthy = "All 3 voters and the replica are healthy. You can lose any one at once, or 2 one after another.";
+  const story = async (/** @type {Page} */ page) => {
+    await says(page, healthy);
+    const adder = page.getByRole("button", { name: "Add a machine" });
+    const place = await adder.boundingBox();
+    await control(page, "n2", "Destroy").click();
+    // Playwright takes a horizontal line for invisible, because it has no height.
+    const line = page.getByLabel("n2's vote moved to n4").and(page.locator("[visibility=visible]"));
+    await line.waitFor({ state: "attached", timeout: 60_000 });
+    await page.getByRole("img", { name: "Log of n2: destroyed" }).waitFor();
+    await page.locator(".next", { hasText: "Click Add a machine to get a new spare." }).waitFor();
+    await page.getByText("No replica is ready to take a vote.").waitFor();
+    assert.deepEqual(await adder.boundingBox(), place);
+    await shot(page, "vote-moved");
+    await adder.click();
+    await page.locator(".next", { hasText: "Click Remove to take n2 off the member list." }).waitFor({ timeout: 60_000 });
+    await page.setViewportSize({ width: 390, height: 1500 });
+    assert(await page.evaluate("document.documentElement.scrollWidth <= 390"));
+    await shot(page, "vote-moved-phone");
+    await page.setViewportSize({ width: 1280, height: 900 });
+    await open(page, "Members");
+    await page.getByRole("row", { name: /^n2 .*vote moved to n4/ }).waitFor();
+    await tally(page, "Or can lose", "2 one after another");
+    await tally(page, "Healthy replicas", "1 of 2");
+    await shot(page, "replicas-members");
+    await open(page, "Overview");
+    await control(page, "n2", "Remove").click();
+    await click(page, "Remove n2");
+    await says(page, healthy);
+    await control(page, "n5", "Pause").click();
+    await page.locator(".next", { hasText: "Click Heal everything to resume n5." }).waitFor();
+    await page.getByText(/^0 of [\d,]+ writes lost$/).waitFor();
+  };
+  await look(url, "", story, { expected });
 });
 
 test("the charts keep their history after a reload", async (t) => {

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(super) struct Chaos {
     seed: u64,
     requests: AtomicU64,
-    /// One client per member, bypassing the proxy.
+    /// One client per initial voter, bypassing the proxy.
     clients: Vec<Client>,
     /// The leases granted to clients, oldest first.
     leases: Mutex<Vec<i64>>,
