@@ -1,6 +1,6 @@
 //! When a CORRUPT alarm names this member, the member compares its state with its peers'. The alarm alone proves
 //! nothing: anyone can raise one, and it stays after a repair. If the state does differ, the member keeps voting, but
-//! serves nothing from that state.
+//! serves nothing from that state. A replica gets a notice from the leader instead of an alarm.
 
 use super::initial_check;
 use super::scrub::Scrubber;
@@ -9,7 +9,7 @@ use crate::schedule::{Check, Facts};
 use quorate_base::layout::Layout;
 use quorate_base::types::NodeId;
 use quorate_raft::MemberNode;
-use quorate_store::mvcc::AlarmKind;
+use quorate_store::mvcc::{Alarm, AlarmKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -57,6 +57,9 @@ impl<'a> Divergence<'a> {
                 scrubber.progress.set_majority(majority);
                 scrubber.stop_for_repair(DAMAGE.to_owned()).await;
             }
+        } else if !scrubber.status.has_diverged() {
+            // The leader repeats its notice for as long as it sees a difference.
+            scrubber.status.set_doubted(false);
         }
         self.due = Instant::now() + self.pause.max(10 * begun.elapsed());
         self.pause = PAUSE_MAX.min(2 * self.pause);
@@ -71,10 +74,12 @@ impl Check for Divergence<'_> {
         }
         let (scrubber, me) = (self.scrubber, facts.status.id);
         let alarms = scrubber.consensus.store().load().alarms();
-        let is_named = alarms
-            .iter()
-            .any(|it| it.kind == AlarmKind::Corrupt && it.member == me);
         let is_replaced = std::mem::replace(&mut self.state, scrubber.state_name()) != self.state;
+        if is_replaced {
+            scrubber.status.set_doubted(false);
+        }
+        let names_me = |it: Alarm| it.kind == AlarmKind::Corrupt && it.member == me;
+        let is_named = scrubber.status.is_doubted() || alarms.iter().any(names_me);
         // Clear the diverged flag once the alarm is gone or the state has been replaced. Also clear it on a sole voter,
         // which must serve requests so that an operator can disarm the alarm.
         if !is_named || is_replaced || facts.status.voters == [me] {
@@ -115,8 +120,10 @@ impl Scrubber {
     /// Restores the diverged flag from the journal, so that a restart doesn't put a diverged state back in service.
     /// Blocks.
     pub(super) fn recall_divergence(&self) {
+        let has_diverged = self.journal.diverged() == Some(self.state_name());
+        self.status.set_diverged(has_diverged);
         self.status
-            .set_diverged(self.journal.diverged() == Some(self.state_name()));
+            .set_doubted(has_diverged && self.consensus.is_replica());
     }
 
     fn state_name(&self) -> String {

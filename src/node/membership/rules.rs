@@ -181,7 +181,7 @@ impl Rules {
         })
     }
 
-    /// Checks a change against the rules. `vetted` skips the health check for a removal, because the previous leader,
+    /// Checks a change against the rules. `vetted` skips the health checks of a change that takes the previous leader's vote, because that leader,
     /// which knew which members were connected, has already done that check.
     pub(super) fn check(
         self,
@@ -257,7 +257,7 @@ impl Rules {
                     false => Ok(()),
                 }
             }
-            Reconfiguration::Swap { old, new } => now.may_swap(*old, *new),
+            Reconfiguration::Swap { old, new } => now.may_swap(*old, *new, vetted),
         }
     }
 }
@@ -361,7 +361,7 @@ impl Situation<'_> {
     }
 
     /// The roll call checks the remaining voters.
-    fn may_swap(&self, old: NodeId, new: NodeId) -> Result<(), Refused> {
+    fn may_swap(&self, old: NodeId, new: NodeId, vetted: bool) -> Result<(), Refused> {
         self.can_lose_vote(old)?;
         if !self.member(new).ok_or(Refused::NotFound)?.is_replica {
             return Err(Refused::NotReplica);
@@ -371,7 +371,7 @@ impl Situation<'_> {
         if !self.added_voters.contains(&old) && self.added_voters.iter().any(is_awaited) {
             return Err(Refused::SwapInProgress);
         }
-        match (self.can_vote)(new) {
+        match vetted || (self.can_vote)(new) {
             true => Ok(()),
             false => Err(Refused::ReplicaNotReady),
         }

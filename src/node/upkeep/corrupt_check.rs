@@ -7,9 +7,10 @@
 //!
 //! The leader raises the CORRUPT alarm for a member that differs from the majority of voters. The cluster then rejects
 //! writes, because any client could have read wrong data from that member. The member replaces its state
-//! (`lifecycle/divergence`), and an operator disarms the alarm.
+//! (`lifecycle/divergence`), and an operator disarms the alarm. A replica that differs is only told to replace its
+//! state, because no replica may stop the cluster.
 
-use crate::majority::{Agreement, HASH_TIMEOUT, Opinions, agreement};
+use crate::majority::{Agreement, HASH_TIMEOUT, Hashes, Opinions, Sources, agreement};
 use crate::schedule::{Check, Facts};
 use crate::{Node, NodeError};
 use futures_util::future::join_all;
@@ -129,7 +130,7 @@ impl<'a> CorruptCheck<'a> {
             }
         }
         let sources = self.opinions().await.sources;
-        Ok(agreement(&reported, &self.voters(), &sources))
+        Ok(judge(&reported, &self.voters(), &sources))
     }
 
     /// Fetches another member's hash at `revision`, retrying until it has applied that far.
@@ -161,7 +162,16 @@ impl<'a> CorruptCheck<'a> {
             Agreement::Outliers(members) => members,
             Agreement::Split => vec![0],
         };
+        let status = self.node.replica.raft_status();
         for member in members {
+            if status.is_replica(member) {
+                tracing::error!(member = %HexId(member), why, "a replica has wrong data, and must replace it");
+                // If this fails, the next check tries again.
+                timeout(self.time_limit, self.node.membership.links.doubt(member))
+                    .await
+                    .ok();
+                continue;
+            }
             reached("corrupt-alarm-raised");
             let alarm = Alarm {
                 kind: AlarmKind::Corrupt,
@@ -176,13 +186,22 @@ impl<'a> CorruptCheck<'a> {
     }
 }
 
+/// Like [`agreement`], but only voters can cause a split.
+fn judge(hashes: &Hashes, voters: &BTreeSet<NodeId>, sources: &Sources) -> Agreement {
+    let of_voters = BTreeSet::from_iter(voters.iter().filter_map(|it| hashes.get(it)));
+    match agreement(hashes, voters, sources) {
+        Agreement::Split if of_voters.len() <= 1 => Agreement::Unanimous,
+        found => found,
+    }
+}
+
 /// Compares the members' digest samples at each log position that they have in common.
 fn judge_marks(opinions: &Opinions, voters: &BTreeSet<NodeId>) -> Agreement {
     // Check the newest position first, but continue after a tie. A position that few members have sampled may have no
     // majority, while an older one does.
     let mut judged = Agreement::Unanimous;
     for hashes in opinions.places.values().rev() {
-        match agreement(hashes, voters, &opinions.sources) {
+        match judge(hashes, voters, &opinions.sources) {
             Agreement::Unanimous => {}
             Agreement::Split => judged = Agreement::Split,
             outliers @ Agreement::Outliers(_) => return outliers,

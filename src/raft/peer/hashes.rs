@@ -88,7 +88,10 @@ fn of_another_format() -> HashUnknown {
 impl Links {
     pub async fn marks_of(&self, node: NodeId, member: &MemberNode) -> Result<Marks, HashUnknown> {
         let mut client = self.control_of(node, member)?;
-        let answer = client.marks(peer::MarksRequest {}).await?.into_inner();
+        let answer = client
+            .marks(peer::MarksRequest::default())
+            .await?
+            .into_inner();
         if answer.format != MARK_FORMAT {
             return Err(of_another_format());
         }
@@ -103,6 +106,13 @@ impl Links {
             marks: marks.collect(),
             copy_of: Some(answer.copy_of).filter(|it| *it != 0),
         })
+    }
+
+    /// Makes a replica compare its state with the voters'. See [`RepairStatus::is_doubted`](crate::RepairStatus::is_doubted).
+    pub async fn doubt(&self, node: NodeId) -> Result<(), HashUnknown> {
+        let mut client = self.control_of(node, &MemberNode::default())?;
+        client.marks(peer::MarksRequest { differs: true }).await?;
+        Ok(())
     }
 
     /// A hash of every row of a peer's state at a revision.

@@ -659,6 +659,9 @@ impl Peer for PeerService {
         request: Request<peer::MarksRequest>,
     ) -> Result<Response<peer::MarksResponse>, Status> {
         self.caller(&request).await?;
+        if request.get_ref().differs {
+            self.donor().status.set_doubted(true);
+        }
         let store = self.consensus()?.store().load_full();
         Ok(Response::new(hashes::marks(
             &store,

@@ -22,6 +22,7 @@ use tonic::Status;
 pub struct RepairStatus {
     report: Arc<Mutex<peer::RepairReport>>,
     has_diverged: Arc<AtomicBool>,
+    is_doubted: Arc<AtomicBool>,
 }
 
 impl RepairStatus {
@@ -32,6 +33,16 @@ impl RepairStatus {
     /// Whether this member's own comparison has shown that its state differs from the majority's.
     pub fn has_diverged(&self) -> bool {
         self.has_diverged.load(Relaxed)
+    }
+
+    /// Whether the leader has found that this replica's state differs. A voter learns that from a CORRUPT alarm, but an
+    /// alarm stops all writes, which a replica must not do.
+    pub fn is_doubted(&self) -> bool {
+        self.is_doubted.load(Relaxed)
+    }
+
+    pub fn set_doubted(&self, is_doubted: bool) {
+        self.is_doubted.store(is_doubted, Relaxed);
     }
 
     pub(crate) fn knows_damage(&self) -> bool {
@@ -83,6 +94,7 @@ impl Donor {
                 let store = consensus.store().load_full();
                 let is_trusted = store.damage().is_none()
                     && self.status.lock().state_damage.is_empty()
+                    && !self.status.is_doubted()
                     && !is_suspect(&store.alarms(), self.me);
                 let has_room = self.snapshots.has_room_with_ballast();
                 let holdings = Holdings {
