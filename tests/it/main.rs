@@ -55,6 +55,7 @@ mod one_way;
 mod overload;
 mod range_stream;
 mod reclaim;
+mod replicas;
 mod request_log;
 mod request_table;
 mod resuming;

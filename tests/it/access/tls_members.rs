@@ -1,5 +1,6 @@
 //! TLS between members, including the migration of a running cluster to TLS.
 
+use crate::harness::auth::{DENIED, of, put, refused};
 use crate::harness::authority::{Authority, join};
 use crate::harness::{Cluster, eventually};
 use quorate::config::{CertificateFiles, Config, TlsSettings};
@@ -8,7 +9,7 @@ use quorate::env::network::secure_address;
 use quorate::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberUpdateRequest, PutRequest, StatusRequest,
 };
-use quorate::proto::quorate::DiagnoseRequest;
+use quorate::proto::quorate::{AddReplicaRequest, DiagnoseRequest};
 use quorate::tls::{ClientTls, ClientTlsSettings};
 use rcgen::{DnType, date_time_ymd};
 use std::sync::Arc;
@@ -149,6 +150,49 @@ async fn new_member_receives_a_snapshot_over_tls() {
         "1"
     );
     cluster.converged().await;
+}
+
+#[tokio::test]
+async fn replica_checks_permissions_and_takes_a_vote_over_tls() {
+    let certificates = Certificates::new();
+    let mut cluster = Cluster::new(4);
+    (cluster.initial_members, cluster.replace_after) = (3, Duration::from_secs(1));
+    cluster.tls = Some(certificates.caller());
+    for number in 0..3 {
+        let config = certificates.protect(cluster.config(number), Ports::Secure);
+        cluster.start_with(number, with_secure_urls(config));
+    }
+    let (root, user) = cluster.enable_auth_and_log_in().await;
+    let add = AddReplicaRequest {
+        peer_urls: vec![secured(&cluster.peer_url(3))],
+    };
+    refused(
+        cluster
+            .members_api(0)
+            .add_replica(of(&user, add.clone()))
+            .await,
+        DENIED,
+    );
+    cluster
+        .members_api(0)
+        .add_replica(of(&root, add))
+        .await
+        .unwrap();
+    let config = certificates.protect(cluster.joining(3, &[0, 1, 2]), Ports::Secure);
+    cluster.start_with(3, with_secure_urls(config));
+    let mut kv = cluster.kv(3);
+    eventually("a put", async || {
+        kv.put(of(&user, put("u", "1"))).await.ok()
+    })
+    .await;
+    refused(kv.put(of(&user, put("x", "1"))).await, DENIED);
+    cluster.kill(0);
+    cluster.voters_become(&[1, 2, 3]).await;
+    cluster.kill(1);
+    eventually("a put", async || {
+        kv.put(of(&user, put("u", "2"))).await.ok()
+    })
+    .await;
 }
 
 #[tokio::test]

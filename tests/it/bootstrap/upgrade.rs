@@ -154,6 +154,29 @@ async fn new_cluster_with_members_of_7f174d5_goes_to_their_level() {
     }
 }
 
+#[tokio::test]
+#[ignore = "needs a released program"]
+async fn replicas_wait_until_the_upgrade_from_7f174d5_is_finished() {
+    let (mut members, flags) = last_release::three(PREVIOUS);
+    let url = Place::new().peer_url;
+    let add = ["member", "add", "n3", "--replica", "--peer-urls", &url];
+    for number in 0..3 {
+        members[number].restart_with(serve(Path::new(BINARY)), &words(&flags[number]));
+        members[number].becomes_ready();
+        members[0].text(&["put", "k", "v"]);
+        for change in [
+            &add[..],
+            &["member", "demote", "n1"],
+            &["member", "swap", "n1", "n2"],
+        ] {
+            let (error, _) = failure(&members[0].client().args(change).output().unwrap());
+            assert!(error.contains("quorate upgrade finish"), "{error}");
+        }
+    }
+    members[0].text(&["upgrade", "finish"]);
+    members[1].text(&add);
+}
+
 fn with_token<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request

@@ -210,6 +210,32 @@ async fn corruption_alarm_is_raised_only_after_a_value_is_tampered_with() {
 }
 
 #[tokio::test]
+async fn corrupt_replica_repairs_itself_without_an_alarm() {
+    let mut cluster = Cluster::new(4);
+    cluster.initial_members = 3;
+    for number in 0..3 {
+        let config = checked(&cluster, number);
+        cluster.start_with(number, config);
+    }
+    cluster.put(0, "k", "value").await;
+    cluster.add_replica(3).await;
+    cluster.start_joining(3, &[0, 1, 2]);
+    cluster.put(3, "other", "value").await;
+    cluster.converged().await;
+    cluster.stop(3);
+    tamper(&cluster.data_dir(3), Family::Current, b"k", flip).await;
+    cluster.start_joining(3, &[0, 1, 2]);
+    eventually("a repair", async || {
+        let repairs = cluster.inspect(3).await?.repairs?;
+        (repairs.total == 1 && repairs.last_damage.contains("differs")).then_some(())
+    })
+    .await;
+    assert_eq!(alarms(&cluster, 0).await, []);
+    cluster.put(3, "after", "1").await;
+    assert_eq!(cluster.get(3, "k", true).await.unwrap(), "value");
+}
+
+#[tokio::test]
 async fn corrupt_leader_is_detected_by_its_digest_alone() {
     let mut cluster = a_cluster().await;
     let victim = cluster.leader().await;

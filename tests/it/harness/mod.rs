@@ -10,6 +10,7 @@ pub mod name_server;
 mod panics;
 pub mod pods;
 pub mod process;
+mod replicas;
 pub mod terminal;
 pub mod watching;
 
@@ -68,6 +69,7 @@ pub struct Cluster {
     pub initial_members: usize,
     /// The members' `--strict-reconfig-check` setting.
     pub strict: bool,
+    pub replace_after: Duration,
     /// The TLS settings of the tests' clients, or `None` for plaintext.
     pub tls: Option<ClientTls>,
 }
@@ -178,6 +180,7 @@ impl Cluster {
             auto_compaction: AutoCompaction::Off,
             initial_members: size,
             strict: true,
+            replace_after: Config::default().replace_after,
             tls: None,
         }
     }
@@ -270,6 +273,7 @@ impl Cluster {
             auto_compaction: self.auto_compaction,
             strict_reconfig_check: self.strict,
             max_learners: 1,
+            replace_after: self.replace_after,
             max_request_bytes: 1_572_864,
             max_concurrent_streams: None,
             max_txn_ops: 128,
