@@ -181,8 +181,8 @@ impl Rules {
         })
     }
 
-    /// Checks a change against the rules. `vetted` skips the health checks of a change that takes the previous leader's vote, because that leader,
-    /// which knew which members were connected, has already done that check.
+    /// Checks a change against the rules. `vetted` skips the health checks of a change that takes the previous
+    /// leader's vote. That leader knew which members were connected, and has already done them.
     pub(super) fn check(
         self,
         change: &Reconfiguration,
