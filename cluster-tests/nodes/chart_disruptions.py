@@ -130,3 +130,30 @@ def dead_node(release: Release) -> None:
             node.power_on()
         release.wait_for_members(3)
     release.expect_data()
+
+
+def read_replica(release: Release) -> None:
+    """The voters are installed first, so that each gets its own node."""
+    release.install()
+    release.write()
+    release.upgrade("--set readReplicaCount=1")
+    release.wait_for_pods(4)
+    address, nodes = release.addresses()["my-etcd-3"], {name: pod["spec"]["nodeName"] for name, pod in release.pods().items()}
+    name = next(name for name, node in nodes.items() if node not in (N1.name, nodes["my-etcd-3"]))
+    [node] = [node for node in NODES if node.name == nodes[name]]
+
+    def replicas() -> list[str]:
+        members = release.gateway.call(address, "cluster/member/list", {})["members"]
+        return [member.get("name", "") for member in members if member.get("isLearner")]
+
+    with release.load("kill a voter's node"):
+        node.power_off()
+        try:
+            wait_for("the swap", lambda: expect("the replicas", [name], replicas()))
+        finally:
+            node.power_on()
+        release.wait_for_pods(4)
+    with release.load("scale away the pod that has the vote"):
+        release.upgrade("--set readReplicaCount=0")
+        release.wait_for_members(3)
+    release.expect_data()

@@ -43,6 +43,7 @@ CHARTS_AT_A_TIME = 3
 CHARTS_ALONE: dict[str, Callable[[Release], None]] = {
     "drain": chart_disruptions.drain,
     "dead-node": chart_disruptions.dead_node,
+    "read-replica": chart_disruptions.read_replica,
 }
 SCENARIOS = [*CONTROL_PLANES, *CHARTS, *CHARTS_ALONE]
 
