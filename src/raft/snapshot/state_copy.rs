@@ -54,8 +54,15 @@ impl StateCopy {
 }
 
 impl Snapshots {
-    /// Copies whichever state is current when the worker runs the job.
+    /// Copies whichever state is current when the worker runs the job. Fails at once if the copy would fill the disk, because
+    /// that could stop the member.
     pub async fn copy(&self, store: SharedStore) -> io::Result<StateCopy> {
+        if self.are_copied() && !self.has_room_with_ballast() {
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "the file system has no hard links, and no room for a copy of the state: free up space, or use another member",
+            ));
+        }
         let this = self.clone();
         let copy = move || this.copy_blocking(&store.load_full());
         self.worker().run(copy).await?

@@ -234,6 +234,19 @@ async fn build_that_meets_damage_reports_it_and_does_not_stop_consensus() {
 }
 
 #[tokio::test]
+async fn state_is_not_copied_onto_a_disk_without_room_or_hard_links() {
+    let member = Fixture::new();
+    let (applier, snapshots) = (member.applier(2), &member.snapshots);
+    snapshots.set_copied();
+    snapshots.set_has_room(false, false);
+    let refusal = snapshots.copy(applier.store()).await.err().unwrap();
+    assert_eq!(refusal.kind(), std::io::ErrorKind::StorageFull);
+    assert!(member.disk.list(snapshots.dir()).unwrap().is_empty());
+    snapshots.set_has_room(false, true);
+    snapshots.copy(applier.store()).await.unwrap();
+}
+
+#[tokio::test]
 async fn install_replaces_the_state_and_snapshot_without_leaving_old_files() {
     let (leader, follower) = (Fixture::new(), Fixture::new());
     let mut applier = follower.applier(2);
