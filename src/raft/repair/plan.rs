@@ -51,6 +51,21 @@ pub(super) fn decide(
     best.map_or(Step::Wait, |(node, _)| Step::TakeState(*node))
 }
 
+/// Decides without the members whose transfers have `failed`. If the rest can't help, all of them get another chance.
+pub(super) fn decide_avoiding(
+    failed: &mut BTreeSet<NodeId>,
+    copies: &Copies,
+    decide: impl Fn(&Copies) -> Step,
+) -> Step {
+    match decide(&without(copies, |it| failed.contains(&it))) {
+        Step::Wait if copies.len() > 1 => {
+            failed.clear();
+            decide(copies)
+        }
+        step => step,
+    }
+}
+
 /// Returns `copies` without the logs and states of the `avoided` members. Their hashes still count in a dispute.
 pub(super) fn without(copies: &Copies, avoided: impl Fn(NodeId) -> bool) -> Copies {
     let mut rest = copies.clone();

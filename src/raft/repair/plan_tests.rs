@@ -3,6 +3,7 @@ use super::plan::{self, Copies, Step, bound_lost_end, end_of, furthest};
 use crate::log::Span;
 use quorate_base::types::Position;
 use quorate_store::mvcc::hash::digest::Mark;
+use std::collections::BTreeSet;
 
 /// The first `voters` members vote, and the rest are replicas.
 fn decide(me: u64, end: Option<Position>, copies: &Copies, voters: u64) -> Step {
@@ -63,6 +64,26 @@ fn every_combination_of_damaged_entries_heals_exactly_if_each_has_a_copy() {
             healed += 1;
         }
         assert_eq!(healed, 2401);
+    }
+}
+
+#[test]
+fn donors_take_turns_however_often_their_transfers_fail() {
+    for (damage_of_third, expected) in [(0, 2), (1, 1)] {
+        let copies = cluster([1, 0, damage_of_third].map(|it| member(&[1], it)));
+        let (mut failed, mut tried) = (BTreeSet::new(), Vec::new());
+        for _ in 0..6 {
+            let step =
+                plan::decide_avoiding(&mut failed, &copies, |it| decide(0, Some(at(1, 1)), it, 3));
+            let (donor, _) = entries(step).expect("the repair has given up")[0];
+            failed.insert(donor);
+            tried.push(donor);
+        }
+        assert_eq!(
+            BTreeSet::from_iter(&tried[4..]).len(),
+            expected,
+            "{tried:?}"
+        );
     }
 }
 

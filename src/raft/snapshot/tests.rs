@@ -253,12 +253,14 @@ async fn install_replaces_the_state_and_snapshot_without_leaving_old_files() {
     let before = follower.snapshots.build(applier.store()).await.unwrap();
     let mut builder = applier.get_snapshot_builder().await;
     let arrived = received(&leader, 9, &follower).await;
-    let meta = arrived.meta.clone();
+    let (meta, announced) = (arrived.meta.clone(), applier.applied());
     applier
         .install_snapshot(&meta, arrived.snapshot)
         .await
         .unwrap();
     assert_eq!(applier.store().load().applied(), Some(at(9)));
+    // On an idle cluster, no later entry would wake the reads that wait for this position.
+    assert!(announced.has_changed().unwrap() && *announced.borrow() == 9);
     // A builder that was created before the install must copy the new store.
     let built = builder.build_snapshot().await.unwrap();
     assert_eq!(built.meta.last_log_id, meta.last_log_id);

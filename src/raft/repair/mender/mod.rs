@@ -155,14 +155,9 @@ impl Mender {
             return Step::Wait;
         };
         let (me, voters) = (self.links.me().node, self.links.ids_without_replicas());
-        let reliable = plan::without(copies, |it| self.failed.contains(&it));
-        match plan::decide(me, end, &reliable, &voters) {
-            Step::Wait if copies.len() > 1 => {
-                self.failed.clear();
-                plan::decide(me, end, copies, &voters)
-            }
-            step => step,
-        }
+        plan::decide_avoiding(&mut self.failed, copies, |it| {
+            plan::decide(me, end, it, &voters)
+        })
     }
 
     /// Returns the answers and the silent members, or the URLs for [`RepairOutcome::Removed`].
