@@ -108,7 +108,12 @@ impl Repair<'_> {
                 Ok(RepairOutcome::Waiting(_)) => begun.elapsed() >= ARCHIVE_AFTER || accepts_loss,
                 _ => false,
             };
-            if have_peers_failed && self.try_archive(&mut mender, &mut about_archive).await {
+            let is_waiting = matches!(outcome, Ok(RepairOutcome::Waiting(_)));
+            if have_peers_failed
+                && self
+                    .try_archive(&mut mender, is_waiting, &mut about_archive)
+                    .await
+            {
                 continue;
             }
             match outcome {
@@ -215,8 +220,14 @@ impl Repair<'_> {
         false
     }
 
-    /// Returns whether the member has taken the archive's state. If that has failed, `obstacle` says why.
-    async fn try_archive(&self, mender: &mut Mender, obstacle: &mut String) -> bool {
+    /// Returns whether the member has taken the archive's state, or `is_waiting` for peers that can help by now. If the archive
+    /// has failed, `obstacle` says why.
+    async fn try_archive(
+        &self,
+        mender: &mut Mender,
+        is_waiting: bool,
+        obstacle: &mut String,
+    ) -> bool {
         let Some(archive) = self
             .archive
             .filter(|_| mender.lacks_only_data() && self.progress.is_archive_due())
@@ -224,7 +235,11 @@ impl Repair<'_> {
             return false;
         };
         let begun = Instant::now();
-        let mut taken = archive(self.peers.links.me(), None).await;
+        let mut taken = tokio::select! {
+            biased;
+            checked = archive(self.peers.links.me(), None) => checked,
+            () = Box::pin(mender.until_peers_can_help()), if is_waiting => return true,
+        };
         if taken.is_ok() {
             taken = Box::pin(mender.take_archived_state(archive)).await;
             self.progress.note_download(taken.is_ok());

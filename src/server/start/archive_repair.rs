@@ -64,8 +64,8 @@ impl Source {
     async fn rebuild(&self, me: SelfIdentity, dir: Option<PathBuf>) -> anyhow::Result<()> {
         let bucket = Bucket::open(&self.archive.url, self.archive.uses_machine_role, &self.env)?;
         // With `dir`, this downloads the state. It retries for minutes, because a failure can delay the next download
-        // by a day. Without `dir`, this only checks the archive. It gives up quickly, because the member doesn't ask
-        // its peers for a repair during the check.
+        // by a day. Without `dir`, this only checks the archive. It gives up quickly, because a member that
+        // can run with its damage serves nothing during the check.
         let bucket = if dir.is_some() {
             bucket.patient()
         } else {

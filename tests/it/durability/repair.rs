@@ -427,6 +427,34 @@ fn only_member_takes_its_state_from_its_own_archive_and_from_no_other() {
     assert_eq!(keys(&member), KEYS + 1);
 }
 
+#[tokio::test]
+async fn repair_takes_a_returning_donor_while_the_archive_hangs() {
+    let (mut members, flags) = killed_cluster().await;
+    flip(&members[0], Part::Log, "key-03");
+    // Opening this object blocks forever, like a network share that is down.
+    let bucket = tempfile::tempdir().unwrap();
+    let timeline = bucket.path().join("20260101T000000.000Z-0000000000000001");
+    fs::create_dir(&timeline).unwrap();
+    let mut fifo = std::process::Command::new("mkfifo");
+    assert!(
+        fifo.arg(timeline.join("origin.json"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    let mut archived = serve();
+    archived.arg(format!("--archive=file://{}", bucket.path().display()));
+    members[0].spawn_again(archived, &flags[0].each_ref().map(String::as_str));
+    // The second of these lines comes after the repair has turned to the archive.
+    for _ in 0..2 {
+        members[0].wait_for_log("waiting to repair its files");
+    }
+    start(&mut members[1], &flags[1]);
+    let mut lines = std::iter::repeat_with(|| members[0].wait_for_log("repair"));
+    let outcome = lines.find(|it| it.contains(REPAIRED) || it.contains("from the archive"));
+    assert!(outcome.as_ref().unwrap().contains(REPAIRED), "{outcome:?}");
+}
+
 #[test]
 fn member_without_a_copy_stops_for_a_damaged_block_only_once() {
     let bucket = tempfile::tempdir().unwrap();

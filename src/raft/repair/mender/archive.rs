@@ -71,7 +71,8 @@ impl Mender {
         Ok(())
     }
 
-    async fn until_peers_can_help(&mut self) {
+    /// Lets a repair stop waiting for a slow bucket.
+    pub async fn until_peers_can_help(&mut self) {
         loop {
             sleep(PEER_CHECK_INTERVAL).await;
             let (mut copies, _) = self.ask().await.unwrap_or_default();
