@@ -22,6 +22,7 @@ use crate::fatal::FatalError;
 use crate::peer::append::heartbeat::{self, Purpose};
 use crate::peer::append::server;
 use crate::repair::donor::Donor;
+use crate::snapshot::channel;
 use crate::snapshot::receive::{Refused, SnapshotReceiver, check_position};
 use crate::snapshot::rejection::higher_vote;
 use crate::snapshot::snapshots::Snapshots;
@@ -514,9 +515,8 @@ impl Peer for PeerService {
         let vote = self.sender_of(caller, offer.vote)?;
         if let Some(higher) = higher_vote(consensus.last_vote(), &vote) {
             return Ok(Response::new(peer::SnapshotAnswer {
-                held_bytes: Vec::new(),
                 vote: Some(wire::vote_to_proto(&higher)),
-                ticket: 0,
+                ..peer::SnapshotAnswer::default()
             }));
         }
         let last = offer.last.map(wire::position_from_proto);
@@ -529,7 +529,18 @@ impl Peer for PeerService {
             held_bytes,
             vote: None,
             ticket,
+            takes_files_in_call: true,
         }))
+    }
+
+    async fn carry_snapshot(
+        &self,
+        request: Request<Streaming<peer::SnapshotBytes>>,
+    ) -> Result<Response<peer::SnapshotCarried>, Status> {
+        self.caller(&request).await?;
+        let connected = |ticket, stream| self.receive_files(ticket, stream);
+        channel::from_call(request.into_inner(), connected).await?;
+        Ok(Response::new(peer::SnapshotCarried {}))
     }
 
     async fn install_snapshot(

@@ -4,18 +4,33 @@
 //! responds with a ticket and how much of each file it already has. So this connection needs no framing, which in
 //! HTTP/2 would cost two more copies on each side, and heartbeats don't have to share a connection with the files. etcd
 //! also sends its snapshots over a separate connection.
+//!
+//! Open connections can outlast the ability to open new ones, for example if a certificate has expired or the name server
+//! is down. The same bytes then travel in a call, because the quorum may depend on the receiver.
 
 use super::file::SnapshotFile;
 use crate::peer::dialler::Dialler;
+use crate::peer::links::{Client, Lane, PeerLinks};
 use crate::peer::reversal;
+use bytes::BytesMut;
 use quorate_base::env::Stream;
+use quorate_base::env::tasks::TaskSet;
+use quorate_proto::peer::{SnapshotAnswer, SnapshotBytes};
 use std::ops::Range;
+use std::time::Duration;
 use std::{io, iter};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::oneshot;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
 
 /// The first bytes on a snapshot file connection. A gRPC connection begins with HTTP/2's `PRI * HT` instead.
 const GREETING: [u8; 8] = *b"\0FILES 1";
+/// How long a sender waits for a connection if it can use a call instead.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most bytes in one message of that call.
+const MESSAGE_BYTES: usize = 256 << 10;
 
 /// A new connection from a peer.
 pub enum PeerConnection {
@@ -49,8 +64,62 @@ impl PeerConnection {
     }
 }
 
-/// Connects to the receiver that issued the ticket.
-pub(super) async fn open(peer: &Dialler, ticket: u64) -> io::Result<Stream> {
+/// Returns a stream to the receiver that gave this answer. It works as long as `tasks` is kept.
+pub(super) async fn open(
+    links: &PeerLinks,
+    answer: &SnapshotAnswer,
+    tasks: &mut TaskSet<()>,
+) -> io::Result<Stream> {
+    let dialled = dial(&links.dialler, answer.ticket);
+    if !answer.takes_files_in_call || !links.works(Lane::Entries) {
+        return dialled.await;
+    }
+    if let Ok(Ok(stream)) = timeout(DIAL_TIMEOUT, dialled).await {
+        return Ok(stream);
+    }
+    let (near, far) = duplex(MESSAGE_BYTES);
+    // No entries are sent to a member that needs a snapshot, so their connection is free.
+    tasks.spawn(carry(links.entries.clone(), answer.ticket, far));
+    Ok(Stream::new(near, "a call".to_owned()))
+}
+
+/// Sends what arrives in `pipe`. If this call fails, so does the install, which reports that.
+async fn carry(mut client: Client, ticket: u64, mut pipe: DuplexStream) {
+    let (sender, messages) = mpsc::channel(1);
+    let feed = async move {
+        let mut bytes = BytesMut::new();
+        loop {
+            let message = SnapshotBytes {
+                ticket,
+                bytes: bytes.freeze(),
+            };
+            bytes = BytesMut::with_capacity(MESSAGE_BYTES);
+            let is_sent = sender.send(message).await.is_ok();
+            if !is_sent || !pipe.read_buf(&mut bytes).await.is_ok_and(|it| it > 0) {
+                return;
+            }
+        }
+    };
+    let (_, ()) = tokio::join!(client.carry_snapshot(ReceiverStream::new(messages)), feed);
+}
+
+/// The receiver's end of that call. `connected` gets the ticket and the stream, as from a new connection.
+pub(crate) async fn from_call(
+    mut messages: Streaming<SnapshotBytes>,
+    connected: impl FnOnce(u64, Stream),
+) -> Result<(), Status> {
+    let Some(first) = messages.message().await? else {
+        return Ok(());
+    };
+    let (mut near, far) = duplex(MESSAGE_BYTES);
+    connected(first.ticket, Stream::new(far, "a call".to_owned()));
+    while let Some(message) = messages.message().await? {
+        near.write_all(&message.bytes).await?;
+    }
+    Ok(())
+}
+
+async fn dial(peer: &Dialler, ticket: u64) -> io::Result<Stream> {
     let mut stream = peer.dial().await?;
     let greeting = [GREETING, ticket.to_le_bytes()].concat();
     stream.write_all(&greeting).await?;

@@ -14,6 +14,7 @@ use super::snapshots::Snapshot;
 use crate::peer::links::PeerLinks;
 use crate::type_config::Vote;
 use crate::wire;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{DiskFile, Stream};
 use quorate_base::mark::reached;
 use quorate_proto::peer;
@@ -44,7 +45,7 @@ pub(crate) async fn send(
     snapshot: Snapshot,
     stall: Duration,
 ) -> Result<Vote, Status> {
-    let mut client = links.control;
+    let mut client = links.control.clone();
     let label = Label::of(&snapshot.meta);
     let dir = snapshot.snapshot;
     // The receiver will need the entries after the snapshot. Registering the transfer makes housekeeping keep them in
@@ -62,7 +63,8 @@ pub(crate) async fn send(
             .ok_or_else(|| Status::unavailable("the member is saving a vote"));
     }
     let ticket = answer.ticket;
-    let connection = channel::open(&links.dialler, ticket).await;
+    let mut tasks = TaskSet::new();
+    let connection = Box::pin(channel::open(&links, &answer, &mut tasks)).await;
     let connection = connection.map_err(internal)?;
     reached("snapshot-sending");
     let _sending = dir.transfers().sends_files();

@@ -46,6 +46,33 @@ async fn one_snapshot_is_enough_even_if_the_log_outgrows_its_limit_meanwhile() {
     );
 }
 
+#[tokio::test]
+async fn snapshot_arrives_although_no_new_connection_can_be_opened() {
+    let mut cluster = Cluster::new(3);
+    for number in 0..3 {
+        let config = Config {
+            election_timeout: Duration::from_secs(2),
+            snapshot_count: 20,
+            ..cluster.config(number)
+        };
+        cluster.start_with(number, config);
+    }
+    // This value takes several messages.
+    let value = Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), 1 << 20);
+    cluster.put(0, "large", &value).await;
+    let leader = cluster.leader().await;
+    cluster.gets_all_features(leader).await;
+    cluster.converged().await;
+    let away = (leader + 1) % 3;
+    let last = cluster.last_log(away).await;
+    cluster.gates[away].hang();
+    cluster.cuts.refuse_dials();
+    cluster.put_until_purged_past(leader, last + 100).await;
+    cluster.gates[away].release();
+    cluster.wait_for_snapshot(away).await;
+    cluster.converged().await;
+}
+
 /// Returns the number of entries that were written while a member copied a snapshot and caught up.
 async fn copies_once_under_load(mut cluster: Cluster, value_bytes: usize) -> u64 {
     cluster.put(0, "before", "1").await;

@@ -40,6 +40,7 @@ pub struct Cuts {
     /// The links whose next new connection fails, as `(from, to)`.
     failing: Arc<Mutex<BTreeSet<(usize, usize)>>>,
     held: Arc<watch::Sender<BTreeSet<Flow>>>,
+    refuses_dials: Arc<Mutex<bool>>,
 }
 
 impl Cuts {
@@ -64,6 +65,11 @@ impl Cuts {
     /// Makes the next attempt to connect from one member to another fail. Open connections keep working.
     pub fn fail_next_dial(&self, from: usize, to: usize) {
         self.failing.lock().insert((from, to));
+    }
+
+    /// Makes every new connection between members fail for good. Open connections keep working.
+    pub fn refuse_dials(&self) {
+        *self.refuses_dials.lock() = true;
     }
 
     /// Holds back what `to` sends on the connections that `from` has opened, without closing them.
@@ -141,7 +147,7 @@ impl Network for CutNetwork {
             let is_cut =
                 move |blocked: &BTreeSet<Dials>| ends.iter().any(|end| blocked.contains(end));
             let mut blocked = self.cuts.blocked.subscribe();
-            if is_cut(&blocked.borrow_and_update()) {
+            if is_cut(&blocked.borrow_and_update()) || *self.cuts.refuses_dials.lock() {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             if self.cuts.failing.lock().remove(&(self.member, other)) {
