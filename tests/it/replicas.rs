@@ -4,7 +4,7 @@ use crate::harness::auth::{get, put};
 use crate::harness::process::{Place, Server, serve};
 use crate::harness::terminal::Terminal;
 use crate::harness::watching::{Watching, single, words};
-use crate::harness::{Cluster, eventually};
+use crate::harness::{Cluster, eventually, http};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
@@ -116,6 +116,49 @@ async fn replica_shows_as_a_learner_and_cannot_lead() {
     );
 }
 
+/// Kills a voter, and waits until member 2 knows of the whole swap.
+async fn kill_and_replace(cluster: &mut Cluster, victim: usize) {
+    let id = cluster.member_id(victim).await;
+    cluster.kill(victim);
+    eventually("a finished swap", async || {
+        let seen = cluster.glance(2).await?;
+        (seen.voters.len() == 3 && seen.replicas.contains(&id)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn two_demoted_members_that_reach_only_each_other_are_no_majority() {
+    let mut cluster = Cluster::with_replicas(2, SECOND).await;
+    kill_and_replace(&mut cluster, 0).await;
+    cluster.put(1, "first", "2").await;
+    kill_and_replace(&mut cluster, 1).await;
+    (2..5).for_each(|number| cluster.stop(number));
+    cluster.cuts.heal();
+    (0..2).for_each(|number| cluster.start(number));
+    for number in 0..2 {
+        // A restarted member serves serializable reads once it has given up on finding a leader.
+        eventually("a stale read", async || {
+            cluster.get(number, "first", true).await
+        })
+        .await;
+        assert_eq!(cluster.get(number, "first", false).await, None);
+    }
+
+    // In the first member's log, the two are a majority. That must not make it ignore the flag.
+    cluster.stop(0);
+    let config = Config {
+        force_new_cluster: true,
+        ..cluster.config(0)
+    };
+    cluster.start_with(0, config);
+    eventually("an objection", async || {
+        let page = http::get(&cluster, 0, "/readyz").await.body;
+        page.contains("would lose writes").then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn three_voters_and_two_replicas_survive_three_deaths() {
     let mut cluster = Cluster::with_replicas(2, SECOND).await;
@@ -126,15 +169,10 @@ async fn three_voters_and_two_replicas_survive_three_deaths() {
         .await
         .unwrap();
     for victim in 0..3 {
-        let id = cluster.member_id(victim).await;
         cluster.put(4, &format!("before-{victim}"), "x").await;
-        cluster.kill(victim);
-        if victim < 2 {
-            eventually("a finished swap", async || {
-                let seen = cluster.glance(2).await?;
-                (seen.voters.len() == 3 && seen.replicas.contains(&id)).then_some(())
-            })
-            .await;
+        match victim {
+            2 => cluster.kill(victim),
+            _ => kill_and_replace(&mut cluster, victim).await,
         }
     }
     cluster.put(3, "after", "x").await;

@@ -239,6 +239,31 @@ async fn a_voter_that_only_the_archive_names_must_be_empty_too() {
     assert_eq!(site.cluster.inspect(0).await.unwrap().voters.len(), 2);
 }
 
+#[tokio::test]
+async fn a_silent_replica_holds_up_the_restore_and_an_empty_one_gets_no_vote() {
+    let mut site = Site::new(3, 4);
+    site.cluster.replace_after = Duration::from_secs(1);
+    site.start(&[0, 1, 2]);
+    site.cluster.put(0, "k", "v").await;
+    site.cluster.add_replica(3).await;
+    let joining = site.cluster.joining(3, &[0, 1, 2]);
+    site.start_with(3, joining.clone());
+    site.has(3, "k").await;
+    site.cluster.kill(2);
+    site.cluster.voters_become(&[0, 1, 3]).await;
+    site.put_and_archive("later").await;
+    site.lose(&[0, 1, 3]);
+    site.cluster.cuts.heal();
+    site.start(&[0, 1]);
+    site.start_with(3, joining);
+    site.waits(0, "n2 at http://peer-2:2380 has not confirmed")
+        .await;
+    fs::remove_dir_all(site.cluster.data_dir(2)).unwrap();
+    site.start(&[2]);
+    assert_eq!(site.has(0, "later").await, site.has(3, "later").await);
+    site.cluster.voters_become(&[0, 1, 3]).await;
+}
+
 /// n1 of three was replaced with n3, and the others' flags weren't changed.
 async fn with_replaced_member() -> (Site, [(usize, Config); 3]) {
     let mut site = Site::new(3, 4);
