@@ -16,7 +16,7 @@ use quorate_base::types::NodeId;
 use quorate_proto::peer::LeaderReport;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 /// openraft sees a heartbeat at least this often, on both sides. Its own timers are ten seconds or more.
@@ -116,7 +116,7 @@ async fn keep_sending(
     due.mark_changed();
     while due.changed().await.is_ok() {
         let waits_for_core = due.borrow().waits_for_core;
-        if waits_for_core && raft.with_raft_state(|_| ()).await.is_err() {
+        if waits_for_core && !core_answers(&raft).await {
             return;
         }
         if peer.is_none() || changes.has_changed().unwrap_or(true) {
@@ -146,6 +146,13 @@ async fn keep_sending(
             return;
         }
     }
+}
+
+/// Unlike openraft's `with_raft_state`, this logs no error if it is dropped while it waits.
+async fn core_answers(raft: &Raft<TypeConfig, Applier>) -> bool {
+    let (answer, answered) = oneshot::channel();
+    let asked = raft.external_request(move |_| answer.send(()).unwrap_or(()));
+    asked.await.is_ok() && answered.await.is_ok()
 }
 
 /// What a follower has learned from the last heartbeats about how current it is.
