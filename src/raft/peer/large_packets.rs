@@ -27,7 +27,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 /// The number of small polls between two padded ones on a healthy link.
 const SMALL_POLLS: u32 = 4;
 /// Like `SMALL_POLLS`, but for an idle cluster, where padding would otherwise be most of the traffic.
-const SMALL_POLLS_IDLE: u32 = 120;
+const SMALL_POLLS_IDLE: u32 = 300;
 /// How many padded polls must be lost in a row. Fewer losses could be random packet loss.
 const LOSSES_MIN: u32 = 3;
 /// A poll counts as lost only if it takes this long to fail. A faster failure is a rejection, for example by a proxy.
@@ -187,13 +187,13 @@ mod tests {
     #[test]
     fn idle_cluster_pads_rarely_but_confirms_a_loss_quickly() {
         let mut check = LargePackets::default();
-        let padded = (0..131).filter(|poll| {
+        let padded = (0..311).filter(|poll| {
             check.note_applied(7);
             let pads = check.pads();
             check.record(!pads || *poll < 10, LOST_AFTER);
             pads
         });
-        assert_eq!(Vec::from_iter(padded), [4, 125, 127, 129]);
+        assert_eq!(Vec::from_iter(padded), [4, 305, 307, 309]);
         assert!(check.are_lost());
     }
 

@@ -1,13 +1,14 @@
 //! Shortens heartbeats and probes that say the same as the last one, which in an idle cluster is nearly all of them.
 //!
 //! Each end of a stream remembers the last heartbeat, and the last responses to a heartbeat and to a probe. A repeat is
-//! restored before any other code sees it, so it is checked and answered like any call.
+//! restored before any other code sees it, so it is checked and answered like any call. A repeated heartbeat keeps its
+//! own round trip, which on a busy machine differs every time.
 //!
 //! The ends agree on this for each stream. The caller offers it, and sends repeats once it has received one.
 
 use quorate_proto::peer::call::Request;
 use quorate_proto::peer::call_result::{Repeated, Response};
-use quorate_proto::peer::{Call, CallResult};
+use quorate_proto::peer::{Call, CallResult, LeaderReport};
 
 /// One end's memory.
 #[derive(Default)]
@@ -18,9 +19,12 @@ pub(super) struct Repeats {
     responses: [Option<Response>; 2],
 }
 
-/// A leadership check for a read is no heartbeat, although it uses the same call.
-fn is_heartbeat(request: &Request) -> bool {
-    matches!(request, Request::Heartbeat(it) if it.report.is_some())
+/// The leader's report, if this is a heartbeat. A leadership check for a read uses the same call, but has none.
+fn report_in(request: &mut Option<Request>) -> Option<&mut LeaderReport> {
+    match request {
+        Some(Request::Heartbeat(it)) => it.report.as_mut(),
+        _ => None,
+    }
 }
 
 fn kind_of(response: &Response) -> Option<Repeated> {
@@ -34,19 +38,30 @@ fn kind_of(response: &Response) -> Option<Repeated> {
 impl Repeats {
     pub(super) fn shorten_call(&mut self, call: &mut Call) {
         call.offers_repeats = call.number == 1;
-        if self.is_agreed && call.request == self.heartbeat {
-            (call.request, call.repeats) = (None, true);
-        } else if call.request.as_ref().is_some_and(is_heartbeat) {
+        let Some(round_trip) = report_in(&mut call.request).map(|it| it.round_trip_ms) else {
+            return;
+        };
+        self.set_round_trip(round_trip);
+        if self.is_agreed && round_trip.is_some() && call.request == self.heartbeat {
+            (call.request, call.repeats) = (None, round_trip);
+        } else {
             self.heartbeat.clone_from(&call.request);
         }
     }
 
     pub(super) fn restore_call(&mut self, call: &mut Call) {
         self.is_agreed |= call.offers_repeats;
-        if call.repeats {
+        if call.repeats.is_some() {
+            self.set_round_trip(call.repeats);
             call.request.clone_from(&self.heartbeat);
-        } else if call.request.as_ref().is_some_and(is_heartbeat) {
+        } else if report_in(&mut call.request).is_some() {
             self.heartbeat.clone_from(&call.request);
+        }
+    }
+
+    fn set_round_trip(&mut self, millis: Option<u32>) {
+        if let Some(report) = report_in(&mut self.heartbeat) {
+            report.round_trip_ms = millis;
         }
     }
 
@@ -76,7 +91,7 @@ impl Repeats {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::peer::{AppendRequest, AppendResponse, LeaderReport, MemberReport};
+    use quorate_proto::peer::{AppendRequest, AppendResponse, MemberReport};
 
     /// Exchanges a heartbeat for each applied index, and a leadership check for each `None`. Returns which calls and
     /// which results were shortened. `is_new` says which of the two ends know repeats.
@@ -86,6 +101,7 @@ mod tests {
             let request = Some(Request::Heartbeat(AppendRequest {
                 report: applied.map(|applied| LeaderReport {
                     applied,
+                    round_trip_ms: u32::try_from(number).ok(),
                     ..LeaderReport::default()
                 }),
                 ..AppendRequest::default()
