@@ -50,3 +50,11 @@ impl<'a> Deployment<'a> {
         }
     }
 }
+
+/// The setting that adds `code` to `--keep-own-data`. It keeps the existing codes, because a member can need several.
+pub fn keep_own_setting(config: &Config, code: String) -> String {
+    let mut codes = config.keep_own_data.clone();
+    codes.push(code);
+    let setting = Deployment::of(config).advice("--keep-own-data", "QUORATE_KEEP_OWN_DATA");
+    format!("{setting}={}", codes.join(","))
+}

@@ -10,6 +10,7 @@
 //! | `mix_ups` | a member's files in the wrong place |
 //! | [`commit_mark`] [`own_history`] | how much of the log is committed; the history, while consensus isn't running |
 //! | [`times`] [`upgrade_notes`] | the timestamps of revisions; the wait before the feature level rises |
+//! | [`start`] | decides how a member starts, and with which data |
 //! | [`staging`] | where new data is assembled, so that a kill never leaves half a member |
 //! | [`restore`] [`from_archive`] [`from_etcd`] | data from a snapshot file, from the archive, or from etcd's data directory |
 //! | [`provisional`] | the first revision of members that restore a file separately |
@@ -29,9 +30,10 @@ pub mod rescue;
 mod rescue_losses;
 pub mod restore;
 pub mod staging;
+pub mod start;
 pub mod times;
 pub mod upgrade_notes;
 
-pub use deployment::Deployment;
+pub use deployment::{Deployment, keep_own_setting};
 pub use mix_ups::check_nothing_is_misplaced;
 pub use new_cluster::{DEFAULT_TOKEN, InitialCluster, NewCluster, NewClusterFlags, first_eight};

@@ -21,12 +21,12 @@ use quorate_base::config::{Archive, AutoCompaction, Config};
 use quorate_base::env::Env;
 use quorate_base::env::tasks::TaskSet;
 use quorate_etcd_files::Remarks;
-use quorate_raft::PeerTable;
+use quorate_raft::{FORWARDS_MAX, NodeHandlers, PeerTable, RelayedCall};
 use quorate_store::mvcc::waiters::Host;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// A running member, as the API sees it. Each component only depends on the components listed before it.
 pub struct Node {
@@ -64,8 +64,14 @@ impl Node {
         }
     }
 
-    /// Starts the parts' tasks on the current runtime, which should be Raft's.
-    pub fn start(running: &Running, config: &Config, env: &Env) -> io::Result<Arc<Self>> {
+    /// Starts the parts' tasks on the current runtime, which should be Raft's. The calls that other members relay go to
+    /// `relayed`.
+    pub fn start(
+        running: &Running,
+        relayed: mpsc::Sender<RelayedCall>,
+        config: &Config,
+        env: &Env,
+    ) -> io::Result<Arc<Self>> {
         let (consensus, peers) = (&running.consensus, &running.peers);
         // Build the components that a request passes through, starting with the lowest layer.
         let replica = Arc::new(Replica {
@@ -89,14 +95,15 @@ impl Node {
             links.clone(),
             running.relayed.clone(),
         );
-        let (proposer, batcher) = Proposer::new(availability.clone(), links.clone(), peers);
+        let (forward, forwarded) = mpsc::channel(FORWARDS_MAX);
+        let (proposer, batcher) = Proposer::new(availability.clone(), links.clone(), forwarded);
         let space = running.compactor.disk_budget.clone();
         let reads = Arc::new(Reads::new(&availability, &*env.threads, space)?);
         let writes = Arc::new(Writes::new(reads.clone(), proposer));
 
         // Start the background tasks of those components.
         let mut tasks = TaskSet::new();
-        let leases = Leases::start(writes.clone(), links.clone(), peers, &mut tasks);
+        let (leases, lease) = Leases::start(writes.clone(), links.clone(), &mut tasks);
         let leases = Arc::new(leases);
         let leader_changes = replica.meters.leader_changes.clone();
         tasks.spawn(consensus.leader_watch().count_changes(leader_changes));
@@ -116,7 +123,12 @@ impl Node {
             hasher: env.threads.worker("hasher")?,
         };
         let inspector = Arc::new(Inspector::new(running, &availability, &leases));
-        peers.set_inspect_source(Arc::new(Arc::downgrade(&inspector)));
+        peers.attach_node(NodeHandlers {
+            forward,
+            lease,
+            relayed,
+            inspect: Arc::new(Arc::downgrade(&inspector)),
+        });
         Ok(Arc::new(Self {
             watches: Watches {
                 hub: running.hub.clone(),

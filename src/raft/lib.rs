@@ -90,7 +90,9 @@ pub use peer::prober::probe;
 pub use peer::reply_rule::ReplyRule;
 pub use peer::reports::Report;
 pub use peer::reversal::{Reversal, Reversed};
-pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
+pub use peer::service::{
+    Handlers, LeaseCall, NodeHandlers, PeerService, RELAYED_FOR, RELAYED_QUEUE_MAX, RelayedCall,
+};
 pub use peer::survey::{Rejection, Seen, account_in, ask, inspect_history, survey};
 pub use repair::donor::{Donor, RepairStatus};
 pub use repair::fetch::{able_peers, others_have_quorum, state_donors};

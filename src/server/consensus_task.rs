@@ -3,9 +3,9 @@
 use crate::loops::raft_loop::RaftLoop;
 use anyhow::Context;
 use quorate_base::config::Config;
+use quorate_base::env::Env;
 use quorate_base::env::tasks::spawn_on;
-use quorate_base::env::{Env, Listener};
-use quorate_node::{self as node, Ended, Progress, Running, Startup};
+use quorate_node::{self as node, Ended, PeerPort, Progress, Running, Startup};
 use tokio::sync::{oneshot, watch};
 
 pub(super) struct ConsensusTask {
@@ -19,7 +19,7 @@ impl ConsensusTask {
         config: &Config,
         env: &Env,
         startup: Startup,
-        peers: Vec<Box<dyn Listener>>,
+        peers: PeerPort,
         progress: Progress,
         raft_loop: &RaftLoop,
     ) -> Self {

@@ -2,21 +2,19 @@
 
 use super::consensus_task::ConsensusTask;
 use super::front::Front;
-use super::ports::{Ports, SharedPorts};
+use super::ports::Ports;
 use super::report::Vitals;
 use super::serving::Serving;
 use crate::loops::raft_loop::RaftLoop;
 use crate::start::archive_repair;
-use crate::start::{
-    DirectoryId, Recovery, Start, decide, prepare_to_join, revocations, stateful_set,
-};
+use crate::start::{DirectoryId, Recovery, Start, decide, revocations, stateful_set};
 use quorate_archive::{Bucket, Keys};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
 use quorate_base::env::tasks::TaskSet;
 use quorate_diagnosis::runs;
 use quorate_node::Deployment;
-use quorate_node::{self as node, ClusterExists, Ended, Running, StartMode, Startup};
+use quorate_node::{self as node, ClusterExists, Ended, PeerPort, Running, StartMode, Startup};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -55,15 +53,14 @@ pub async fn serve_with_snapshot(
 }
 
 enum Phase {
-    /// Reads the data directory, and puts a new member's first data in place.
-    Inspect,
+    /// Decides how the member starts, and puts its first data in place. Holds another pod's rejection, if this pod has
+    /// just tried to found a cluster.
+    Inspect(Option<ClusterExists>),
     /// Repairs the files, or checks that the member can vote and starts consensus.
     Start(StartMode),
     Serve(ConsensusTask, Box<Running>),
     /// Waits until consensus has released the directory.
     Close(ConsensusTask),
-    /// This pod tried to bootstrap a cluster, but another pod already belongs to one.
-    Yield(ClusterExists),
     AwaitDirectory(DirectoryId),
     Stopped,
 }
@@ -85,9 +82,11 @@ pub(super) async fn member(
         }
     }
     let (ports, clients) = Ports::open(&config, &env).await?;
-    let peers = ports.open_for_peers(&config, &env).await?;
+    let listeners = ports.open_for_peers(&config, &env).await?.listeners();
     let raft_loop = RaftLoop::start(env.threads.as_ref()).await?;
     let front = Front::start(clients, &config, &env, &vitals, &raft_loop).await?;
+    let (mut accepting, (peers, task)) = (TaskSet::new(), PeerPort::open(listeners));
+    accepting.spawn_on(task, &raft_loop.runtime);
     let mut member = Member {
         start: Start {
             config: &config,
@@ -103,30 +102,16 @@ pub(super) async fn member(
         ports: &ports,
         raft_loop: &raft_loop,
         peers: Some(peers),
+        accepting,
         front: Some(front),
         progress_log: TaskSet::new(),
         alone: None,
         founders: Vec::new(),
         failure: None,
     };
-    let mut phase = Phase::Inspect;
-    loop {
-        phase = match phase {
-            Phase::Inspect => Box::pin(member.inspect()).await?,
-            Phase::Start(mode) => member.start_consensus(mode).await?,
-            Phase::Serve(raft, running) => Box::pin(member.serve(raft, *running)).await?,
-            Phase::Close(raft) => member.close(raft).await?,
-            Phase::Yield(refused) => {
-                let prepared = Box::pin(prepare_to_join(&member.start, refused.into()));
-                inspect_after(&member.start, prepared).await?
-            }
-            Phase::AwaitDirectory(id) => {
-                member.log_progress();
-                inspect_after(&member.start, id.wait_for_return(&member.start)).await?
-            }
-            Phase::Stopped => return Ok(()),
-        };
-    }
+    let ended = Box::pin(member.live()).await;
+    member.accepting.shutdown().await;
+    ended
 }
 
 /// What lasts from one phase to the next.
@@ -135,8 +120,10 @@ struct Member<'a> {
     vitals: &'a Vitals,
     ports: &'a Ports,
     raft_loop: &'a RaftLoop,
-    /// The peer ports. `None` once consensus owns them, so that they close when consensus ends.
-    peers: Option<SharedPorts>,
+    /// `None` once consensus owns the port, so that it closes when consensus ends.
+    peers: Option<PeerPort>,
+    /// The peer port's task.
+    accepting: TaskSet<()>,
     /// `None` once the member was asked to stop.
     front: Option<Front>,
     progress_log: TaskSet<()>,
@@ -152,28 +139,45 @@ struct Member<'a> {
 }
 
 impl Member<'_> {
+    async fn live(&mut self) -> anyhow::Result<()> {
+        let mut phase = Phase::Inspect(None);
+        loop {
+            phase = match phase {
+                Phase::Inspect(refused) => Box::pin(self.inspect(refused)).await?,
+                Phase::Start(mode) => self.start_consensus(mode).await?,
+                Phase::Serve(raft, running) => Box::pin(self.serve(raft, *running)).await?,
+                Phase::Close(raft) => self.close(raft).await?,
+                Phase::AwaitDirectory(id) => {
+                    self.log_progress();
+                    let returned = unless_stopped(&self.start, id.wait_for_return(&self.start));
+                    (returned.await?).map_or(Phase::Stopped, |()| Phase::Inspect(None))
+                }
+                Phase::Stopped => return Ok(()),
+            };
+        }
+    }
+
     fn log_progress(&mut self) {
         if self.progress_log.is_empty() {
             self.progress_log.spawn(self.vitals.progress.clone().log());
         }
     }
 
-    async fn peer_ports(&mut self) -> anyhow::Result<SharedPorts> {
-        match self.peers.take() {
-            Some(peers) => Ok(peers),
-            None => {
-                self.ports
-                    .open_for_peers(self.start.config, self.start.env)
-                    .await
-            }
+    async fn peer_port(&mut self) -> anyhow::Result<PeerPort> {
+        if let Some(port) = self.peers.take() {
+            return Ok(port);
         }
+        self.accepting.shutdown().await;
+        let bound = self.ports.open_for_peers(self.start.config, self.start.env);
+        let (port, task) = PeerPort::open(bound.await?.listeners());
+        self.accepting.spawn_on(task, &self.raft_loop.runtime);
+        Ok(port)
     }
 
-    async fn inspect(&mut self) -> anyhow::Result<Phase> {
+    async fn inspect(&mut self, refused: Option<ClusterExists>) -> anyhow::Result<Phase> {
         self.log_progress();
-        let peers = self.peer_ports().await?;
-        let mut listeners = self.peers.insert(peers).listeners();
-        let decided = Box::pin(decide(&self.start, &mut listeners));
+        let port = self.peer_port().await?;
+        let decided = Box::pin(decide(&self.start, self.peers.insert(port), refused));
         let Some(mode) = unless_stopped(&self.start, decided).await? else {
             return Ok(Phase::Stopped);
         };
@@ -186,7 +190,7 @@ impl Member<'_> {
     }
 
     async fn start_consensus(&mut self, mode: StartMode) -> anyhow::Result<Phase> {
-        let peers = self.peer_ports().await?;
+        let peers = self.peer_port().await?;
         let start = &self.start;
         let startup = Startup {
             mode,
@@ -202,7 +206,7 @@ impl Member<'_> {
             start.config,
             start.peer_env,
             startup,
-            peers.listeners(),
+            peers.clone(),
             progress,
             self.raft_loop,
         );
@@ -287,18 +291,10 @@ impl Member<'_> {
             // While the directory is being deleted, missing files can first look like damage. If it is gone by now,
             // wait for it instead of starting again.
             (Ended::StartAgain(_), Some(id)) if is_gone() => Phase::AwaitDirectory(id),
-            (Ended::StartAgain(_), _) => Phase::Inspect,
-            (Ended::ClusterExists(refused), _) => Phase::Yield(refused),
+            (Ended::StartAgain(_), _) => Phase::Inspect(None),
+            (Ended::ClusterExists(refused), _) => Phase::Inspect(Some(refused)),
         })
     }
-}
-
-async fn inspect_after(
-    start: &Start<'_>,
-    step: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<Phase> {
-    let done = unless_stopped(start, step).await?;
-    Ok(done.map_or(Phase::Stopped, |()| Phase::Inspect))
 }
 
 /// Runs a step of startup. Returns `None` if the member is stopped before the step ends.

@@ -18,12 +18,13 @@ use quorate_diagnosis::{Certificates, Monitor};
 use quorate_node::{
     ArchiveTask, Availability, Deployment, Node, NodeError, Running, Upkeep, conflict_text,
 };
+use quorate_raft::RELAYED_QUEUE_MAX;
 use quorate_store::state_machine::command::{Caller, Command, MemberAttributes};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How often a member updates the advice on `/readyz` while it doesn't serve. Otherwise it waits five times as long.
@@ -61,7 +62,9 @@ impl<'a> Serving<'a> {
     ) -> anyhow::Result<Self> {
         let main = Handle::current();
         let _on_rafts_loop = raft_loop.runtime.enter();
-        let node = Node::start(&running, config, env).context("cannot start the API tasks")?;
+        let (relayed, relayed_calls) = mpsc::channel(RELAYED_QUEUE_MAX);
+        let node =
+            Node::start(&running, relayed, config, env).context("cannot start the API tasks")?;
         let archive = ArchiveTask::start(&node, &running, config, env)?;
         let audit = config.audit_log.as_ref();
         let audit =
@@ -73,9 +76,7 @@ impl<'a> Serving<'a> {
         );
         let upkeep = Upkeep::new(node.clone(), &running, config, env)
             .context("cannot start the periodic checks")?;
-        let Running {
-            peers, consensus, ..
-        } = running;
+        let consensus = running.consensus;
         let mut tasks = TaskSet::new();
         tasks.spawn(upkeep.run());
         let provisional = Arc::new(Provisional::new(consensus, env.clock.clone()));
@@ -86,7 +87,7 @@ impl<'a> Serving<'a> {
         }
         // Answer relayed calls on the main runtime, because they can be a heavy load: another member can relay all of
         // its clients' calls.
-        tasks.spawn_on(service.clone().answer_relayed(peers.relayed_calls()), &main);
+        tasks.spawn_on(service.clone().answer_relayed(relayed_calls), &main);
         let monitor = Monitor::new(
             node.clone(),
             certificates,

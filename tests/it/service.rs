@@ -137,14 +137,14 @@ async fn liveness_check_fails_while_the_disk_hangs() {
             likely_peers: Vec::new(),
             stop: stopping.clone(),
         },
-        Vec::new(),
+        node::PeerPort::open(Vec::new()).0,
         progress,
         running,
         stopping,
     );
     let life = tokio::spawn(life);
     let running = started.await.unwrap();
-    let node = Node::start(&running, &config, &env).unwrap();
+    let node = Node::start(&running, tokio::sync::mpsc::channel(1).0, &config, &env).unwrap();
     let upkeep = node::Upkeep::new(node.clone(), &running, &config, &env).unwrap();
     let upkeep = tokio::spawn(upkeep.run());
     drop(running);

@@ -14,7 +14,7 @@ const EDGES: &[&str] = &[
 const ADVISERS: &[&str] = &[
     "commands/ctl/endpoint.rs",
     "commands/ctl/session/dial_log.rs",
-    "node/lifecycle/bootstrap.rs",
+    "directory/start/first_vote.rs",
     "companions/diagnosis/findings/configuration.rs",
     "companions/diagnosis/histories.rs",
     "server/next_step.rs",

@@ -15,13 +15,14 @@ use quorate_base::config::request_timeout;
 use quorate_base::env::tasks::TaskSet;
 use quorate_base::memory::Reservation;
 use quorate_base::types::{Lease, LeaseId, Position, Revision};
-use quorate_raft::{LeaderHint, Links, PeerService};
+use quorate_raft::{LeaderHint, LeaseCall, Links};
 use quorate_store::lease::Left;
 use quorate_store::mvcc::{ReadView, RequestError};
 use quorate_store::state_machine::{Caller, Command, Refusal, Reply, verdict};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 /// Quorate's default election timeout. It is shorter than etcd's, but the minimum TTL stays at etcd's default with it.
@@ -50,13 +51,12 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// Starts the lease tasks on the current runtime.
+    /// Starts the lease tasks on the current runtime. Also returns the queue for the calls of other members.
     pub(crate) fn start(
         writes: Arc<Writes>,
         links: Links,
-        peers: &PeerService,
         tasks: &mut TaskSet<()>,
-    ) -> Self {
+    ) -> (Self, mpsc::Sender<LeaseCall>) {
         let (reads, replica) = (writes.reads.clone(), writes.reads.replica.clone());
         let keeper = Arc::new(Keeper::new(replica.meters.clone()));
         let shared = Arc::new(Shared {
@@ -69,16 +69,18 @@ impl Leases {
         });
         let (questions, rounds) = ask_leader(shared.clone(), links);
         tasks.spawn(rounds.run());
-        tasks.spawn(PeerQuestions::new(shared.clone(), peers).run());
+        let (answering, calls) = PeerQuestions::new(shared.clone());
+        tasks.spawn(answering.run());
         tasks.spawn(Expiry { shared }.run());
-        Self {
+        let leases = Self {
             replica,
             reads,
             writes,
             keeper,
             questions,
             renewal_wait: Mutex::default(),
-        }
+        };
+        (leases, calls)
     }
 
     /// The number of leases on the leader, and 0 on other members.

@@ -11,8 +11,7 @@ use quorate_base::types::{LeaseMark, NodeId, Position};
 use quorate_proto::peer;
 use quorate_proto::peer::lease_answer::State;
 use quorate_raft::{
-    Asker, Lane, LeaderHint, LeaseCall, Links, MemberNode, PeerService, position_from_proto,
-    position_to_proto,
+    Asker, Lane, LeaderHint, LeaseCall, Links, MemberNode, position_from_proto, position_to_proto,
 };
 use quorate_store::lease::{Left, Renewal};
 use std::sync::Arc;
@@ -194,11 +193,10 @@ pub(super) struct PeerQuestions {
 }
 
 impl PeerQuestions {
-    /// Registers with `peers` to receive lease calls.
-    pub(super) fn new(shared: Arc<Shared>, peers: &PeerService) -> Self {
+    /// Also returns the queue for the peer port's calls.
+    pub(super) fn new(shared: Arc<Shared>) -> (Self, mpsc::Sender<LeaseCall>) {
         let (queue, calls) = mpsc::channel(PEER_BATCHES_MAX);
-        peers.set_lease_calls(queue);
-        Self { calls, shared }
+        (Self { calls, shared }, queue)
     }
 
     pub(super) async fn run(mut self) {

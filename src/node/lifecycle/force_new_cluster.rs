@@ -8,7 +8,6 @@
 //! Pods often can't reach each other for half a minute, until DNS knows their new addresses. So silence isn't enough
 //! for a pod: its [`PodCheck`] must also account for every other pod.
 
-use super::newer_data::keep_own_setting;
 use super::progress::Progress;
 use super::start_mode::PodCheck;
 use crate::Deployment;
@@ -20,6 +19,7 @@ use quorate_base::env::Env;
 use quorate_base::types::{HexId, NodeId};
 use quorate_directory::commit_mark;
 use quorate_directory::data_dir::{DataDir, IdentityFile};
+use quorate_directory::keep_own_setting;
 use quorate_proto::peer;
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{

@@ -7,12 +7,13 @@
 
 use super::first_calls::{check_origin, longer};
 use anyhow::{Context, bail};
-use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_base::types::{HexId, NodeId};
+use quorate_directory::start::Joining;
 use quorate_proto::peer;
 use quorate_proto::peer::claim_response::Outcome;
 use quorate_raft::{
-    Client, Consensus, LeaderHint, Links, Member, MemberNode, Pins, REMOVED, Rejection,
-    RestoreAttempt, Seen, ask,
+    Client, Consensus, LeaderHint, Links, MemberNode, Pins, REMOVED, Rejection, RestoreAttempt,
+    Seen, ask,
 };
 use std::time::Duration;
 use tokio::time::sleep;
@@ -20,49 +21,42 @@ use tokio::time::sleep;
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// A joining member, and the cluster that it found.
-#[derive(Debug)]
-pub struct Joining {
-    pub cluster: ClusterId,
-    pub node: NodeId,
-    /// The members, as reported by the leader.
-    pub members: Vec<Member>,
-}
-
-impl Joining {
-    /// Asks the current leader to bind the id to this data directory.
-    ///
-    /// Fails if the id belongs to another data directory or was removed.
-    pub(super) async fn claim(
-        &self,
-        links: &Links,
-        pins: &Pins,
-        time_limit: Duration,
-    ) -> anyhow::Result<()> {
-        let mut time_limit = time_limit * 6;
-        // Connect to all other members, because any of them may be the leader. If the leader can't dial this member, it
-        // depends on the connections that this member opens.
-        let mut clients = Vec::new();
-        for member in self.members.iter().filter(|member| member.id != self.node) {
-            let node = MemberNode {
-                peer_urls: member.peer_urls.clone(),
-                ..MemberNode::default()
-            };
-            clients.extend(links.to(member.id, &node).ok().map(|it| it.control));
-        }
-        anyhow::ensure!(
-            !clients.is_empty(),
-            "no other member has a peer URL that can be dialed"
-        );
-        loop {
-            for client in &clients {
-                if claim_and_join(client.clone(), pins, time_limit).await? {
-                    return Ok(());
-                }
+/// Asks the current leader to bind the id to this data directory.
+///
+/// Fails if the id belongs to another data directory or was removed.
+pub(super) async fn claim(
+    joining: &Joining,
+    links: &Links,
+    pins: &Pins,
+    time_limit: Duration,
+) -> anyhow::Result<()> {
+    let mut time_limit = time_limit * 6;
+    // Connect to all other members, because any of them may be the leader. If the leader can't dial this member, it
+    // depends on the connections that this member opens.
+    let mut clients = Vec::new();
+    for member in joining
+        .members
+        .iter()
+        .filter(|member| member.id != joining.node)
+    {
+        let node = MemberNode {
+            peer_urls: member.peer_urls.clone(),
+            ..MemberNode::default()
+        };
+        clients.extend(links.to(member.id, &node).ok().map(|it| it.control));
+    }
+    anyhow::ensure!(
+        !clients.is_empty(),
+        "no other member has a peer URL that can be dialed"
+    );
+    loop {
+        for client in &clients {
+            if claim_and_join(client.clone(), pins, time_limit).await? {
+                return Ok(());
             }
-            time_limit = longer(time_limit);
-            sleep(RETRY).await;
         }
+        time_limit = longer(time_limit);
+        sleep(RETRY).await;
     }
 }
 

@@ -5,9 +5,8 @@
 //! | [`run`](mod@run) | all steps, from opening the directory to the last flush |
 //! | [`start_mode`] | bootstraps a cluster, joins one, or restarts |
 //! | [`bootstrap`] | the first start of an initial member |
-//! | [`restored`] | the first start after a restore by hand |
 //! | [`join`] | the first start of a member that joins |
-//! | [`first_calls`] | what those three share |
+//! | [`first_calls`] | what those two share |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
 //! | [`new_address`] | whether a member has moved, or is a clone |
 //! | [`chores`] | what the table of checks needs for the data directory |
@@ -49,7 +48,6 @@ mod recovery;
 mod removal;
 mod repair;
 mod repair_time;
-mod restored;
 mod run;
 mod scrub;
 mod start_mode;
@@ -60,9 +58,9 @@ pub(crate) use chores::Chores;
 pub use damage::disk_advice;
 pub(crate) use divergence::{CopyCheck, Divergence};
 pub use end::Ended;
-pub use join::Joining;
 pub(crate) use lost_quorum::LostQuorum;
 pub(crate) use newer_data::ArchiveCheck;
+pub use peer_port::{Pages, PeerPort};
 pub use progress::Progress;
 pub use run::{Running, run};
 pub(crate) use scrub::RepairCheck;

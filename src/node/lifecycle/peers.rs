@@ -1,13 +1,13 @@
 //! A member's connections to the others, and its peer port. Both a repair and consensus need them.
 
-use super::peer_port;
+use super::peer_port::PeerPort;
 use quorate_base::config::Config;
+use quorate_base::env::Env;
 use quorate_base::env::tasks::TaskSet;
-use quorate_base::env::{Env, Listener};
 use quorate_base::layout::Layout;
 use quorate_base::memory::Budget;
 use quorate_base::shell::Target;
-use quorate_base::types::NodeId;
+use quorate_base::types::{NodeId, Position};
 use quorate_directory::data_dir::DataDir;
 use quorate_raft::{
     AddressBook, FatalError, LinkTimes, Links, Locator, PeerService, Pins, SelfIdentity, Snapshots,
@@ -57,8 +57,9 @@ impl Peers {
         &self,
         config: &Config,
         env: &Env,
-        listeners: Vec<Box<dyn Listener>>,
+        port: PeerPort,
         snapshots: &Snapshots,
+        stored_end: Option<Position>,
         halt: mpsc::Sender<FatalError>,
     ) -> io::Result<Listening> {
         let listed = config.initial_cluster.iter().map(|(_, urls)| urls.clone());
@@ -69,24 +70,14 @@ impl Peers {
             self.pins.clone(),
             locator.clone(),
             snapshots.clone(),
-            self.links.peers().clone(),
+            stored_end,
             env.threads.worker("inspect")?,
             halt,
         );
         let mut tasks = TaskSet::new();
         tasks.spawn(locating);
-        let handshakes = listeners.iter().map(|it| it.handshake()).collect();
         let reversed = self.links.reversal().to_serve();
-        let budget = Budget::of(config, env);
-        tasks.spawn(peer_port::serve_reversed(
-            reversed,
-            handshakes,
-            service.clone(),
-            budget,
-        ));
-        for listener in listeners {
-            tasks.spawn(peer_port::serve(listener, service.clone(), budget));
-        }
+        tasks.spawn(port.serve(service.clone(), reversed, Budget::of(config, env)));
         Ok(Listening {
             service,
             locator,

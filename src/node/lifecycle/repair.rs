@@ -3,6 +3,7 @@
 use super::damage::Journal;
 use super::end::Ended;
 use super::force_new_cluster::{self, Others};
+use super::peer_port::PeerPort;
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
 use super::start_mode::PodCheck;
@@ -13,7 +14,7 @@ use anyhow::{Context, bail};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::config::Config;
 use quorate_base::env::disk::is_damage;
-use quorate_base::env::{Env, Listener, Worker};
+use quorate_base::env::{Env, Worker};
 use quorate_base::layout::Layout;
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
@@ -59,15 +60,16 @@ pub(super) struct Repair<'a> {
 impl Repair<'_> {
     pub(super) async fn run(
         mut self,
-        listeners: Vec<Box<dyn Listener>>,
+        peer_port: PeerPort,
         mut stop: watch::Receiver<bool>,
     ) -> anyhow::Result<Ended> {
         let snapshots = open_snapshots(self.env, &self.data_dir.member_dir)?;
         let mut port = self.peers.listen(
             self.config,
             self.env,
-            listeners,
+            peer_port,
             &snapshots,
+            None,
             mpsc::channel(1).0,
         )?;
         let again = Ended::StartAgain("its repair has ended".to_owned());

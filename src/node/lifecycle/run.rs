@@ -6,6 +6,7 @@ use super::damage::{self, Damaged, Journal};
 use super::dir_watch::DirWatch;
 use super::end::{End, Ended};
 use super::newer_data::{ArchiveCheck, Files, Lookout};
+use super::peer_port::PeerPort;
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
 use super::recovery::Recovery;
@@ -22,7 +23,7 @@ use crate::replica::MemberIdentity;
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::tasks::TaskSet;
-use quorate_base::env::{Env, Listener, Worker, allocator};
+use quorate_base::env::{Env, Worker, allocator};
 use quorate_base::layout::Layout;
 use quorate_base::memory::{Budget, Memory};
 use quorate_base::types::Position;
@@ -31,8 +32,8 @@ use quorate_directory::upgrade_notes::UpgradeNotes;
 use quorate_directory::{commit_mark, own_history};
 use quorate_raft::log::{LogOptions, SegmentedLog};
 use quorate_raft::{
-    Applier, Consensus, FatalError, Links, Locator, Parts, PeerService, SelfIdentity, Snapshots,
-    Timers, Workers, last_membership, members_of, probe, supported_level,
+    Applier, Consensus, FatalError, Handlers, Links, Locator, Parts, PeerService, SelfIdentity,
+    Snapshots, Timers, Workers, last_membership, members_of, probe, supported_level,
 };
 use quorate_store::state_machine::StateMachine;
 use quorate_store::storage::{Ballast, Failure};
@@ -93,13 +94,13 @@ pub async fn run(
     config: Config,
     env: Env,
     startup: Startup,
-    listeners: Vec<Box<dyn Listener>>,
+    peer_port: PeerPort,
     progress: Progress,
     running: oneshot::Sender<Running>,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<Ended> {
     let (disk, data_dir) = (env.disk.clone(), config.data_dir.clone());
-    let member = run_member(config, env, startup, listeners, progress, running, stop);
+    let member = run_member(config, env, startup, peer_port, progress, running, stop);
     let ended = Box::pin(member).await;
     if ended.as_ref().is_err_and(damage::is_full_disk) {
         DiskBudget::new(disk, &data_dir).prepare_start_after_full_disk(&data_dir);
@@ -111,7 +112,7 @@ async fn run_member(
     config: Config,
     mut env: Env,
     startup: Startup,
-    listeners: Vec<Box<dyn Listener>>,
+    peer_port: PeerPort,
     progress: Progress,
     running: oneshot::Sender<Running>,
     stop: watch::Receiver<bool>,
@@ -132,7 +133,7 @@ async fn run_member(
             journal: &journal,
             progress: &progress,
         };
-        return Box::pin(repair.run(listeners, stop)).await;
+        return Box::pin(repair.run(peer_port, stop)).await;
     }
     respect_quota(&mut env, &data_dir);
     let recovery = Recovery {
@@ -149,7 +150,7 @@ async fn run_member(
     let (log, closer) = (member.log.clone(), member.closer.clone());
     let (in_use, over) = (watch::Sender::default(), watch::Sender::new(false));
     let outcome = member
-        .run_consensus(&mut data_dir, listeners, running, in_use.clone(), &over)
+        .run_consensus(&mut data_dir, peer_port, running, in_use.clone(), &over)
         .await;
     // However the member ended, release the directory only after the log's threads have stopped writing and the state
     // is closed. The state closes when its last user drops it: a reader, a hash, a copy or a compaction.
@@ -311,13 +312,13 @@ impl OpenMember {
     async fn run_consensus(
         self,
         data_dir: &mut DataDir,
-        listeners: Vec<Box<dyn Listener>>,
+        peer_port: PeerPort,
         running: oneshot::Sender<Running>,
         in_use: watch::Sender<()>,
         over: &watch::Sender<bool>,
     ) -> anyhow::Result<Ended> {
         let (halt, halted) = mpsc::channel(1);
-        let (state, port) = self.open_state(data_dir, listeners, in_use, halt.clone())?;
+        let (state, port) = self.open_state(data_dir, peer_port, in_use, halt.clone())?;
         let (peers, locator, mut tasks) = (port.service, port.locator, port.tasks);
         let checked = Box::pin(self.check_can_vote(data_dir, &state, &locator));
         let Some(checked) = unless_stopped(&self.stop, checked).await else {
@@ -344,7 +345,8 @@ impl OpenMember {
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
         let commit_notes = self.commit_notes(data_dir, &consensus);
         self.mark_bootstrapped(data_dir, &consensus).await?;
-        let (reconfigurer, admission) = self.reconfigurer(&consensus, &peers);
+        let upgrade_notes = self.upgrade_notes(data_dir);
+        let (reconfigurer, admission) = self.attach(&consensus, &peers, &upgrade_notes);
         let scrubber = self.scrubber(data_dir, &consensus, &snapshots, &peers, halt)?;
         let compactor = self.start_tasks(&mut tasks, &consensus, &reconfigurer, &snapshots)?;
         let report_links = self.peers.links.separate();
@@ -369,7 +371,7 @@ impl OpenMember {
             report_links,
             hub: hub.clone(),
             memory: self.memory.clone(),
-            upgrade_notes: self.upgrade_notes(data_dir, &peers),
+            upgrade_notes,
             peers,
             compactor,
             reconfigurer,
@@ -404,17 +406,14 @@ impl OpenMember {
         }
     }
 
-    /// Reads the notes, and lets the other members ask for them.
-    fn upgrade_notes(&self, data_dir: &DataDir, peers: &PeerService) -> Arc<UpgradeNotes> {
-        let notes = Arc::new(UpgradeNotes::open(
+    fn upgrade_notes(&self, data_dir: &DataDir) -> Arc<UpgradeNotes> {
+        Arc::new(UpgradeNotes::open(
             &data_dir.member_dir,
             data_dir.identity.founded_at_level == Some(supported_level()),
             self.startup.upgraded_ms,
             &self.env,
             self.closer.clone(),
-        ));
-        peers.set_upgrade_handler(notes.clone());
-        notes
+        ))
     }
 
     fn watch_directory(&self, data_dir: &DataDir, consensus: &Consensus) -> Option<DirWatch> {
@@ -471,7 +470,7 @@ impl OpenMember {
     fn open_state(
         &self,
         data_dir: &DataDir,
-        listeners: Vec<Box<dyn Listener>>,
+        peer_port: PeerPort,
         in_use: watch::Sender<()>,
         halt: mpsc::Sender<FatalError>,
     ) -> anyhow::Result<(State, Listening)> {
@@ -485,13 +484,10 @@ impl OpenMember {
             &state.machine,
         );
         self.peers.pins.set_account(account);
-        let port = self
-            .peers
-            .listen(&self.config, env, listeners, &state.snapshots, halt)?;
+        let end = self.log.state().last.or(self.log.state().purged);
+        let port =
+            (self.peers).listen(&self.config, env, peer_port, &state.snapshots, end, halt)?;
         journal.publish(&port.service.donor().status);
-        if let Some(end) = self.log.state().last.or(self.log.state().purged) {
-            port.service.set_stored_end(end);
-        }
         Ok((state, port))
     }
 
@@ -656,10 +652,11 @@ impl OpenMember {
     }
 
     /// Creates the leader's side of membership changes, and enables consensus calls on the peer port.
-    fn reconfigurer(
+    fn attach(
         &self,
         consensus: &Consensus,
         peers: &PeerService,
+        upgrade: &Arc<UpgradeNotes>,
     ) -> (Reconfigurer, Arc<Admission>) {
         self.peers.pins.set_registry(consensus.downgrade());
         let rules = Rules {
@@ -678,7 +675,11 @@ impl OpenMember {
             reconfigurer: reconfigurer.clone(),
             admission: admission.clone(),
         };
-        peers.set_consensus(consensus.clone(), Arc::new(calls));
+        peers.attach(Handlers {
+            consensus: consensus.clone(),
+            membership: Arc::new(calls),
+            upgrade: upgrade.clone(),
+        });
         (reconfigurer, admission)
     }
 

@@ -1,10 +1,9 @@
-//! How this member starts, as decided by `quorate_server::start::decide`, and the check before its first vote.
+//! How this member starts, as decided by `quorate_directory::start::decide`, and the check before its first vote.
 
-use super::bootstrap::ask_initial_members;
-use super::join::Joining;
+use super::bootstrap::FirstStart;
+use super::join;
 use super::peers::Peers;
 use super::progress::Progress;
-use super::restored::FirstStart;
 use crate::Deployment;
 use anyhow::Context;
 use quorate_base::config::Config;
@@ -12,6 +11,8 @@ use quorate_base::env::network::BoxFuture;
 use quorate_base::env::{Env, Randomness};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_directory::NewCluster;
+use quorate_directory::start::Joining;
+use quorate_directory::start::first_vote::Needed;
 use quorate_raft::log::{SegmentedLog, Vote};
 use quorate_raft::{ArchiveSource, Pins};
 use std::collections::BTreeSet;
@@ -114,25 +115,21 @@ impl StartMode {
         match self {
             Self::Restart { .. } => Ok(()),
             Self::Bootstrap(new_cluster) | Self::RestoredByHand(new_cluster) => {
-                let members = &new_cluster.members;
-                if matches!(self, Self::RestoredByHand(_)) {
-                    FirstStart {
-                        members,
-                        links,
-                        pins,
-                        randomness,
-                        progress,
-                        time_limit,
-                        config,
-                    }
-                    .run()
-                    .await?;
-                }
-                if pins.attempt().is_none() {
-                    let together = Deployment::of(config).founds_together();
-                    ask_initial_members(members, links, pins, time_limit, together, progress)
-                        .await?;
-                }
+                let first_start = FirstStart {
+                    members: &new_cluster.members,
+                    links,
+                    pins,
+                    randomness,
+                    progress,
+                    time_limit,
+                    config,
+                };
+                let needed = match self {
+                    Self::RestoredByHand(_) => Needed::Majority,
+                    _ if Deployment::of(config).founds_together() => Needed::All,
+                    _ => Needed::Most,
+                };
+                Box::pin(first_start.run(needed)).await?;
                 if self.first_entry(pins).is_none() {
                     save_first_vote(log)
                         .await
@@ -142,7 +139,7 @@ impl StartMode {
             }
             Self::Join(joining) => {
                 progress.set_stage("joining: waiting for a leader to confirm this member");
-                joining.claim(links, pins, time_limit).await?;
+                join::claim(joining, links, pins, time_limit).await?;
                 // Save a vote, so that this new log can be distinguished from an empty log that replaced a lost one.
                 save_first_vote(log)
                     .await

@@ -10,7 +10,7 @@ use crate::pacing::Sender;
 use crate::replica::Replica;
 use parking_lot::Mutex;
 use quorate_base::fair_queue::flow;
-use quorate_raft::{FORWARDS_MAX, Links, PeerService};
+use quorate_raft::{ForwardCall, Links};
 use quorate_store::state_machine::{Caller, Command, Reply};
 use std::sync::{Arc, Weak};
 use tokio::sync::{mpsc, oneshot};
@@ -48,14 +48,12 @@ pub(crate) struct Proposer {
 
 impl Proposer {
     /// Also returns the batcher, which the caller must run. The batcher also receives the batches that other members
-    /// forward to `peers`.
+    /// have `forwarded`.
     pub(crate) fn new(
         availability: Arc<AvailabilityWatch>,
         links: Links,
-        peers: &PeerService,
+        forwarded: mpsc::Receiver<ForwardCall>,
     ) -> (Self, Batcher) {
-        let (forward, forwarded) = mpsc::channel(FORWARDS_MAX);
-        peers.set_forward_calls(forward);
         let (scheduler, (arrived, arrivals)) = (Arc::default(), mpsc::channel(1));
         let proposer = Self {
             scheduler: Arc::downgrade(&scheduler),

@@ -54,7 +54,7 @@ pub struct LeaseCall {
 /// Marks a client's call that another member relays, and holds the client's address.
 pub const RELAYED_FOR: &str = "quorate-relayed-for-bin";
 /// The number of relayed calls that can wait for the main thread.
-const RELAYED_QUEUE_MAX: usize = 1024;
+pub const RELAYED_QUEUE_MAX: usize = 1024;
 
 pub struct RelayedCall {
     pub request: http::Request<Incoming>,
@@ -68,37 +68,46 @@ pub struct PeerService {
     shared: Arc<Shared>,
 }
 
+/// What the service gets once consensus runs. Elections must not wait for the node, so these come first.
+pub struct Handlers {
+    pub consensus: Consensus,
+    pub membership: Arc<dyn MembershipHandler>,
+    pub upgrade: Arc<dyn UpgradeHandler>,
+}
+
+/// What the service gets once the node exists. Batches and lease calls are rejected at once if their queue is full.
+pub struct NodeHandlers {
+    pub forward: mpsc::Sender<ForwardCall>,
+    pub lease: mpsc::Sender<LeaseCall>,
+    pub relayed: mpsc::Sender<RelayedCall>,
+    pub inspect: Arc<dyn InspectSource>,
+}
+
 struct Shared {
     name: String,
     pins: Pins,
     locator: Locator,
-    consensus: OnceLock<Consensus>,
-    membership_handler: OnceLock<Arc<dyn MembershipHandler>>,
-    /// Where the log ended when it was opened.
-    stored_end: OnceLock<Position>,
+    handlers: OnceLock<Handlers>,
+    node: OnceLock<NodeHandlers>,
+    stored_end: Option<Position>,
     receiver: SnapshotReceiver,
     donor: Donor,
     meters: PeerTable,
     forwards: Semaphore,
-    /// The queue to the task that proposes batches.
-    forward_calls: OnceLock<mpsc::Sender<ForwardCall>>,
     inspector: Worker,
-    /// The queue to the task that manages leases.
-    lease_calls: OnceLock<mpsc::Sender<LeaseCall>>,
-    relayed_calls: OnceLock<mpsc::Sender<RelayedCall>>,
-    inspect_source: OnceLock<Arc<dyn InspectSource>>,
-    upgrade_handler: OnceLock<Arc<dyn UpgradeHandler>>,
     /// Reports reasons to stop the process.
     fatal: mpsc::Sender<FatalError>,
 }
 
 impl PeerService {
+    /// `stored_end` is where the log ended when it was opened. Peers with a torn last write can ask for that while the log
+    /// is still being replayed.
     pub fn new(
         name: String,
         pins: Pins,
         locator: Locator,
         snapshots: Snapshots,
-        meters: PeerTable,
+        stored_end: Option<Position>,
         inspector: Worker,
         fatal: mpsc::Sender<FatalError>,
     ) -> Self {
@@ -106,51 +115,27 @@ impl PeerService {
             name,
             donor: Donor::new(pins.me().node, snapshots.clone()),
             pins,
+            meters: locator.links().peers().clone(),
             locator,
-            consensus: OnceLock::new(),
-            membership_handler: OnceLock::new(),
-            stored_end: OnceLock::new(),
+            handlers: OnceLock::new(),
+            node: OnceLock::new(),
+            stored_end,
             receiver: SnapshotReceiver::new(snapshots),
-            meters,
             forwards: Semaphore::new(forward::FORWARDS_MAX),
-            forward_calls: OnceLock::new(),
             inspector,
-            lease_calls: OnceLock::new(),
-            inspect_source: OnceLock::new(),
-            relayed_calls: OnceLock::new(),
-            upgrade_handler: OnceLock::new(),
             fatal,
         });
         Self { shared }
     }
 
-    /// Enables the calls that need consensus.
-    pub fn set_consensus(&self, consensus: Consensus, membership: Arc<dyn MembershipHandler>) {
-        // This and the setters below are called once. A second call would have no effect.
-        self.shared.membership_handler.set(membership).ok();
-        self.shared.consensus.set(consensus).ok();
+    /// A second call has no effect.
+    pub fn attach(&self, handlers: Handlers) {
+        self.shared.handlers.set(handlers).ok();
     }
 
-    /// Sets the log's end, so that peers with a torn last write can ask for it while this log is still being replayed.
-    pub fn set_stored_end(&self, end: Position) {
-        self.shared.stored_end.set(end).ok();
-    }
-
-    /// Enables forwarded batches. They are rejected immediately if the queue is full.
-    pub fn set_forward_calls(&self, queue: mpsc::Sender<ForwardCall>) {
-        self.shared.forward_calls.set(queue).ok();
-    }
-
-    /// Enables lease calls. They are rejected immediately if the queue is full.
-    pub fn set_lease_calls(&self, queue: mpsc::Sender<LeaseCall>) {
-        self.shared.lease_calls.set(queue).ok();
-    }
-
-    /// Enables relayed calls.
-    pub fn relayed_calls(&self) -> mpsc::Receiver<RelayedCall> {
-        let (queue, calls) = mpsc::channel(RELAYED_QUEUE_MAX);
-        self.shared.relayed_calls.set(queue).ok();
-        calls
+    /// A second call has no effect.
+    pub fn attach_node(&self, handlers: NodeHandlers) {
+        self.shared.node.set(handlers).ok();
     }
 
     /// Handles a call that has the [`RELAYED_FOR`] header. If the call is rejected, the response is the same as from a
@@ -161,8 +146,9 @@ impl PeerService {
             let metadata = MetadataMap::from_headers(request.headers().clone());
             self.check(&metadata).await.ok()?;
             self.shared
-                .relayed_calls
+                .node
                 .get()?
+                .relayed
                 .send(RelayedCall { request, answer })
                 .await
                 .ok()
@@ -173,16 +159,6 @@ impl PeerService {
         answered
             .await
             .unwrap_or_else(|_| Status::unavailable("etcdserver: server stopped").into_http())
-    }
-
-    /// Enables `Upgrade`.
-    pub fn set_upgrade_handler(&self, handler: Arc<dyn UpgradeHandler>) {
-        self.shared.upgrade_handler.set(handler).ok();
-    }
-
-    /// Sets the source of additional statistics for `Inspect`.
-    pub fn set_inspect_source(&self, inspect_source: Arc<dyn InspectSource>) {
-        self.shared.inspect_source.set(inspect_source).ok();
     }
 
     /// Passes on a peer's connection that carries the files for the snapshot offer with this ticket.
@@ -197,8 +173,14 @@ impl PeerService {
 
     /// The cluster's ID and members as this member knows them, or `None` until consensus runs.
     pub fn cluster(&self) -> Option<(ClusterId, Vec<Member>)> {
-        let members = self.shared.consensus.get()?.members();
+        let members = self.running()?.members();
         Some((self.shared.pins.me().cluster, members))
+    }
+
+    /// The cluster's ID, and the term once consensus runs.
+    pub fn standing(&self) -> (ClusterId, Option<u64>) {
+        let term = self.running().map(Consensus::term);
+        (self.shared.pins.me().cluster, term)
     }
 
     pub fn donor(&self) -> &Donor {
@@ -242,25 +224,27 @@ impl PeerService {
             .locator
             .is_member(self.caller(request).await?.node)
         {
-            true => Ok(self.shared.consensus.get()),
+            true => Ok(self.running()),
             false => Err(Status::failed_precondition(
                 "only members of this cluster can ask for its data",
             )),
         }
     }
 
-    fn consensus(&self) -> Result<&Consensus, Status> {
-        self.shared
-            .consensus
-            .get()
-            .ok_or_else(|| Status::unavailable("this member is starting"))
+    fn running(&self) -> Option<&Consensus> {
+        Some(&self.shared.handlers.get()?.consensus)
     }
 
-    fn membership_handler(&self) -> Result<&dyn MembershipHandler, Status> {
-        self.consensus()?;
-        let handler = self.shared.membership_handler.get();
-        let handler = handler.ok_or_else(|| Status::unavailable("this member is starting"))?;
-        Ok(handler.as_ref())
+    fn handlers(&self) -> Result<&Handlers, Status> {
+        self.shared.handlers.get().ok_or_else(starting)
+    }
+
+    fn consensus(&self) -> Result<&Consensus, Status> {
+        Ok(&self.handlers()?.consensus)
+    }
+
+    fn node(&self) -> Result<&NodeHandlers, Status> {
+        self.shared.node.get().ok_or_else(starting)
     }
 
     /// Decodes an append. Stops the process if a newer build wrote it, or if it shows that this
@@ -334,6 +318,10 @@ impl PeerService {
         }
         Ok(vote)
     }
+}
+
+fn starting() -> Status {
+    Status::unavailable("this member is starting")
 }
 
 fn connection_of<T>(request: &Request<T>) -> Option<&Arc<ConnectionTraffic>> {
@@ -596,7 +584,7 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::ForwardResponse>, Status> {
         self.caller(&request).await?;
         let consensus = self.consensus()?;
-        let calls = self.shared.forward_calls.get();
+        let calls = self.shared.node.get().map(|it| &it.forward);
         // The batch was definitely not accepted, so the caller retries.
         let calls = calls.ok_or_else(|| Status::failed_precondition("this member is starting"))?;
         let _counted = self.shared.meters.forwarded.raised();
@@ -610,8 +598,7 @@ impl Peer for PeerService {
         request: Request<peer::LeaseRequest>,
     ) -> Result<Response<peer::LeaseResponse>, Status> {
         let caller = self.caller(&request).await?;
-        let queue = self.shared.lease_calls.get();
-        let queue = queue.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        let queue = &self.node()?.lease;
         let (answer, answered) = oneshot::channel();
         let request = request.into_inner();
         let call = LeaseCall {
@@ -638,7 +625,7 @@ impl Peer for PeerService {
             // Fail the probe, so that the caller doesn't count on this member for a quorum.
             return Err(Status::unavailable("this member is repairing its files"));
         }
-        let consensus = self.shared.consensus.get();
+        let consensus = self.running();
         if let Some(consensus) = consensus
             && request.metadata().contains_key(members::CHECK_MEMBERSHIP)
         {
@@ -648,7 +635,7 @@ impl Peer for PeerService {
         let last_log = consensus
             .map(|it| it.log().state())
             .and_then(|log| log.last.or(log.purged))
-            .or(self.shared.stored_end.get().copied());
+            .or(self.shared.stored_end);
         let response = Response::new(peer::HelloResponse {
             known_incarnation: caller.known.unwrap_or(0),
             incarnation: self.shared.pins.me().incarnation,
@@ -722,7 +709,7 @@ impl Peer for PeerService {
         request: Request<peer::ChangeMembersRequest>,
     ) -> Result<Response<peer::ChangeMembersResponse>, Status> {
         self.caller(&request).await?;
-        let handler = self.membership_handler()?;
+        let handler = &self.handlers()?.membership;
         let answer = handler.change_members(request.into_inner()).await;
         Ok(Response::new(answer))
     }
@@ -731,7 +718,7 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::AdmitRequest>,
     ) -> Result<Response<peer::AdmitResponse>, Status> {
-        let handler = self.membership_handler()?;
+        let handler = &self.handlers()?.membership;
         let answer = handler.admit(request.into_inner()).await;
         Ok(Response::new(answer))
     }
@@ -776,8 +763,7 @@ impl Peer for PeerService {
         request: Request<peer::UpgradeReport>,
     ) -> Result<Response<peer::UpgradeReport>, Status> {
         self.caller(&request).await?;
-        let handler = self.shared.upgrade_handler.get();
-        let handler = handler.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        let handler = &self.handlers()?.upgrade;
         let report = handler.exchange(request.into_inner()).await;
         let report = report.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(report))
@@ -797,12 +783,7 @@ impl Peer for PeerService {
         request: Request<peer::BundlePartRequest>,
     ) -> Result<Response<peer::BundlePartResponse>, Status> {
         self.caller(&request).await?;
-        let json = self
-            .shared
-            .inspect_source
-            .get()
-            .and_then(|it| it.bundle_part());
-        let json = json.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        let json = self.node()?.inspect.bundle_part().ok_or_else(starting)?;
         Ok(Response::new(peer::BundlePartResponse { json }))
     }
 
@@ -811,8 +792,7 @@ impl Peer for PeerService {
         request: Request<peer::ClientUseRequest>,
     ) -> Result<Response<peer::ClientUseResponse>, Status> {
         self.caller(&request).await?;
-        let uses = (self.shared.inspect_source.get()).and_then(|it| it.client_uses());
-        let uses = uses.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        let uses = self.node()?.inspect.client_uses().ok_or_else(starting)?;
         Ok(Response::new(uses))
     }
 
@@ -820,8 +800,11 @@ impl Peer for PeerService {
         &self,
         _: Request<peer::RevocationRecordsRequest>,
     ) -> Result<Response<peer::RevocationRecordsResponse>, Status> {
-        let records = (self.shared.inspect_source.get()).and_then(|it| it.revocation_records());
-        let records = records.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        let records = self
+            .node()?
+            .inspect
+            .revocation_records()
+            .ok_or_else(starting)?;
         Ok(Response::new(peer::RevocationRecordsResponse { records }))
     }
 
@@ -844,12 +827,12 @@ impl Peer for PeerService {
         if request.metadata().contains_key(super::survey::WITH_HISTORY) {
             answer.history = self.shared.pins.account().encode().into();
         }
-        let Some(consensus) = self.shared.consensus.get() else {
+        let Some(consensus) = self.running() else {
             return Ok(Response::new(answer));
         };
         consensus.fill_inspection(&mut answer);
-        if let Some(inspect_source) = self.shared.inspect_source.get() {
-            inspect_source.fill_inspection(&mut answer);
+        if let Some(node) = self.shared.node.get() {
+            node.inspect.fill_inspection(&mut answer);
         }
         if request.into_inner().with_hash {
             let store = consensus.store().load_full();

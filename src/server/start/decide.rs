@@ -1,291 +1,437 @@
-//! What happens when a member is started.
+//! The loop of a start. [`quorate_directory::start::decide`] says what to ask, when to wait and what to stage.
 //!
-//! The ports are open and the health pages answer before any of this runs. The first matching row applies:
-//!
-//! | the data directory holds | and | the member |
-//! |---|---|---|
-//! | a member | | restarts, and ignores the flags that describe the initial cluster |
-//! | a restored snapshot | | bootstraps the cluster that it was restored for |
-//! | etcd's data | `--take-over-etcd` | converts the data and bootstraps a cluster |
-//! | nothing | `--join`, or its member was removed for its silence | [asks for admission](super::newcomer) |
-//! | nothing | the cluster is running | joins it, and gets its data from the leader |
-//! | nothing | `--archive-auto-restore`, and the archive has data | [restores it](super::auto_restore) with the others, or waits |
-//! | nothing | `startFromSnapshot` | restores the file and bootstraps a cluster, unless that was [left set](super::empty_start) |
-//! | nothing | a member's files are elsewhere in it | says where, and exits |
-//! | nothing | the archive has data, or cannot be written to | [waits](super::empty_start) |
-//! | nothing | | bootstraps an empty cluster |
-//!
-//! New data is assembled in [staging](quorate_directory::staging) and moved into place by one rename. So even if the process is
-//! killed, one of these rows matches at the next start.
-//!
-//! [`node::run`](quorate_node::run) carries out the decision: it checks that no other directory has this member's id
-//! and that no restored cluster has replaced this member's cluster, then starts Raft. Clients are let in once the
-//! member is [available](quorate_node::Availability).
-//!
-//! A pod can miss a running cluster, because DNS lags behind new pods. Its attempt to bootstrap is then rejected, and
-//! it decides again ([`prepare_to_join`]).
+//! [`quorate_node::run`] carries out the result: it checks that no other directory has this member's ID and that no
+//! restored cluster has replaced this member's cluster, and then starts Raft.
 
-use super::auto_restore::{self, Outcome};
-use super::empty_start::{self, Next};
-use super::{Start, discovery, from_etcd, join, newcomer, stateful_set};
+use super::ask::{TIMEOUT, ask_all};
+use super::auto_restore::{self, Restorer};
+use super::from_etcd::{self, Takeover};
+use super::stateful_set::{self, Arrival};
+use super::{Start, discovery, empty_start, join, newcomer};
 use anyhow::{Context, bail, ensure};
-use quorate_base::config::{ClusterState, Config};
-use quorate_base::env::{Env, Listener};
+use futures_util::StreamExt;
+use quorate_base::config::{Archive, ClusterState, Config};
+use quorate_base::env::Env;
 use quorate_base::layout::Layout;
 use quorate_base::types::{ClusterId, HexId, NodeId, Revision};
 use quorate_directory::data_dir::{self, Contents};
-use quorate_directory::restore;
 use quorate_directory::staging::Staging;
-use quorate_directory::{InitialCluster, NewCluster};
-use quorate_node::Deployment;
-use quorate_node::StartMode;
+use quorate_directory::start::{
+    self, Answer, Directory, Facts, Peer, Question, Seen, Stage, Step, Wait, override_of,
+};
+use quorate_directory::{
+    Deployment, InitialCluster, NewCluster, check_nothing_is_misplaced, restore,
+};
+use quorate_node::{ClusterExists, PeerPort, StartMode};
 use std::path::Path;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
-/// The pause before a pod that has found a running cluster asks to be admitted.
-const ADMISSION_PAUSE: Duration = Duration::from_millis(100);
+/// The pause between two rounds of questions to the other members, while the archive is checked.
+const ARCHIVE_PAUSE: Duration = Duration::from_millis(250);
 
-/// Decides how the member starts, and puts its initial data in place. During a takeover from etcd or an automatic
-/// restore, it also answers the other members on the `peers` listeners.
+/// Decides how the member starts, and puts its initial data in place. `refused` is another pod's rejection of the cluster
+/// that this pod has just tried to found.
 pub async fn decide(
     start: &Start<'_>,
-    peers: &mut [Box<dyn Listener>],
+    port: &PeerPort,
+    refused: Option<ClusterExists>,
 ) -> anyhow::Result<StartMode> {
-    let config = start.config;
-    let shown = config.data_dir.display();
-    let new_cluster = match inspect_data_dir(start)? {
-        Contents::Member { cluster, node } => {
-            stateful_set::wait_for_same_cluster(start, cluster).await?;
-            if !auto_restore::has_run(start) {
-                warn_of_ignored_flags(config, cluster, node);
+    let (mut starter, began) = (Starter::new(start, port)?, Instant::now());
+    if let Some(refused) = refused {
+        tracing::info!(%refused, "another pod already has a cluster; asking to join it");
+        starter.facts.refusal = Some(refused.to_string());
+    }
+    loop {
+        starter.facts.now = began.elapsed();
+        let step = start::decide(&starter.facts);
+        let ends_round = !matches!(step, Step::Ask(_));
+        let failure = match step {
+            Step::Ask(question) => Box::pin(starter.ask(question)).await?,
+            Step::Stage(stage) => Box::pin(starter.stage(stage)).await?,
+            Step::Wait(wait) => starter.wait(wait, began).await,
+            Step::Restart(cluster, node) => return starter.restart(cluster, node),
+            Step::Found(new) => return starter.found(new, StartMode::Bootstrap).await,
+            Step::FoundWithMajority(new) => {
+                return starter.found(new, StartMode::RestoredByHand).await;
             }
-            let pods = stateful_set::check_before_forcing(start, cluster)?;
-            return Ok(StartMode::Restart {
-                cluster,
-                node,
-                pods,
-            });
-        }
-        Contents::Restored(Some(new_cluster)) if auto_restore::has_run(start) => new_cluster,
-        Contents::Restored(Some(new_cluster)) => {
-            check_restored_for(config, &listed(start, None).await?.0, &new_cluster)?;
-            warn_of_ignored_flags(config, new_cluster.cluster, new_cluster.node);
-            if needs_only_majority(start, &new_cluster)? {
-                return Ok(StartMode::RestoredByHand(new_cluster));
+            Step::Join(joining) => {
+                return starter
+                    .finish(joining.cluster, StartMode::Join(joining))
+                    .await;
             }
-            new_cluster
+            Step::Fail(error) => bail!(error),
+        };
+        starter.show();
+        starter.facts.now = began.elapsed();
+        if let Some(error) = &failure {
+            starter.facts.note_failure(format!("{error:#}"));
         }
-        Contents::Restored(None) => NewCluster::of(&listed(start, None).await?.0)?,
-        Contents::Etcd if config.take_over_etcd => {
-            // Ignore `--initial-cluster-state existing` here, because members that were once added to the etcd cluster
-            // still have that flag.
-            let new_cluster = NewCluster::of(&listed(start, None).await?.0)?;
-            from_etcd::take_over(start, &new_cluster, peers).await?;
-            new_cluster
-        }
-        Contents::Etcd => bail!(
-            "data directory {shown} belongs to etcd: stop etcd and add --take-over-etcd to keep its data, or choose \
-             another --data-dir"
-        ),
-        Contents::UnfinishedRestore if auto_restore::archive(start)?.is_some() => {
-            return without_data(start, 0, peers).await;
-        }
-        Contents::UnfinishedRestore if start.snapshot.is_none() => {
-            bail!("a restore into data directory {shown} did not finish: run the restore again")
-        }
-        Contents::UnfinishedRestore => {
-            let staging = Staging::open(&config.data_dir, start.env)?;
-            start.worker.run(move || staging.discard()).await??;
-            return without_data(start, 0, peers).await;
-        }
-        Contents::Nothing { incarnation } => return without_data(start, incarnation, peers).await,
-    };
-    Ok(StartMode::Bootstrap(new_cluster))
-}
-
-/// Whether a restored cluster can start with only a majority of its members.
-///
-/// That requires a manual restore, because only an operator can know that the missing members aren't still running the
-/// old cluster. A pod never qualifies, because slow DNS can make running members look lost.
-fn needs_only_majority(start: &Start<'_>, restored: &NewCluster) -> anyhow::Result<bool> {
-    let identity = data_dir::read_identity(
-        start.env.disk.as_ref(),
-        &start.config.data_dir.join(Layout::Member),
-    )?;
-    Ok(restored.members.len() > 2
-        && start.snapshot.is_none()
-        && !Deployment::of(start.config).founds_together()
-        && identity.is_some_and(|it| it.etcd_log_end.is_none()))
-}
-
-/// Prepares a pod to [`decide`] again, after another pod rejected its attempt to bootstrap a cluster.
-///
-/// Fails with that rejection, `refused`, if this pod brings data of its own, because joining would discard the data.
-pub async fn prepare_to_join(start: &Start<'_>, refused: anyhow::Error) -> anyhow::Result<()> {
-    let (dir, disk) = (&start.config.data_dir, start.env.disk.as_ref());
-    let member_dir = dir.join(Layout::Member);
-    let identity = data_dir::read_identity(disk, &member_dir)?;
-    let restored = identity.filter(|identity| identity.origin != 0);
-    if let Some(identity) = &restored {
-        let is_from_snapshot = start.snapshot.is_some()
-            && identity.etcd_log_end.is_none()
-            && !auto_restore::has_run(start);
-        if !is_from_snapshot {
-            return Err(refused);
+        if ends_round || failure.is_some() {
+            starter.check_still_empty().await?;
+            starter.facts.next_round();
+            (starter.archive).take_if(|_| starter.facts.pass.checking_since.is_none());
         }
     }
-    tracing::info!("another pod already has a cluster; asking to join it");
-    if !stateful_set::wait_for_cluster(start).await? {
-        tracing::warn!(%refused, "no other pod is a running member yet; starting over");
-    } else if restored.is_some() {
-        tracing::info!("discarding the restored snapshot, because the cluster is already running");
-        // If the process is killed after the rename, the next start discards it as an unfinished restore.
-        disk.rename(&member_dir, &dir.join(Layout::Restoring))?;
-        disk.sync_dir(dir)?;
-        let staging = Staging::open(dir, start.env)?;
-        start.worker.run(move || staging.discard()).await??;
-    }
-    Ok(())
 }
 
-/// Completes the renames that an earlier process left undone, then reads the data directory.
-fn inspect_data_dir(start: &Start<'_>) -> anyhow::Result<Contents> {
+/// An error that a later round can recover from. Any other error ends the start.
+type Failure = Option<anyhow::Error>;
+
+struct Starter<'a> {
+    start: &'a Start<'a>,
+    port: &'a PeerPort,
+    facts: Facts<'a>,
+    was_empty: bool,
+    restorer: Option<Restorer<'a>>,
+    takeover: Option<Takeover<'a>>,
+    arrival: Option<Arrival>,
+    archive: Option<watch::Receiver<Seen>>,
+}
+
+impl<'a> Starter<'a> {
+    fn new(start: &'a Start<'a>, port: &'a PeerPort) -> anyhow::Result<Self> {
+        let (directory, was_empty) = inspect(start)?;
+        let restorer = match &start.config.archive {
+            Archive::To(archive) => Some(Restorer::new(start, archive)),
+            _ => None,
+        };
+        let starter = Self {
+            start,
+            port,
+            facts: Facts::new(start.config, start.snapshot, directory),
+            was_empty,
+            restorer,
+            takeover: None,
+            arrival: None,
+            archive: None,
+        };
+        port.show(starter.facts.answer(), None);
+        Ok(starter)
+    }
+
+    fn show(&mut self) {
+        self.facts.etcd = self.takeover.as_ref().map(|it| it.status);
+        (self.port).show(
+            self.facts.answer(),
+            self.takeover.as_ref().map(Takeover::pages),
+        );
+    }
+
+    async fn ask(&mut self, question: Question) -> anyhow::Result<Failure> {
+        let (start, facts) = (self.start, &mut self.facts);
+        let restorer = self.restorer.as_mut().context("there is no archive");
+        match question {
+            Question::Discovery => {
+                let discovery = start
+                    .config
+                    .discovery
+                    .as_ref()
+                    .context("there is no discovery")?;
+                facts.pass.discovered = Some(discovery::find(start, discovery).await?);
+            }
+            Question::Set(joins_as) => {
+                let arrival = self
+                    .arrival
+                    .take()
+                    .map_or_else(|| Arrival::new(start), Ok)?;
+                facts.pass.set = Some(
+                    self.arrival
+                        .insert(arrival)
+                        .ask(start.config, joins_as)
+                        .await,
+                );
+            }
+            Question::Entry(incarnation) => {
+                if facts.pass.began.is_zero() {
+                    start.progress.set_stage("looking for the cluster");
+                }
+                facts.pass.entry = Some(newcomer::ask(start, incarnation).await?);
+            }
+            Question::Misplaced => {
+                let checked =
+                    check_nothing_is_misplaced(start.env.disk.as_ref(), &start.config.data_dir);
+                facts.pass.misplaced = Some(checked.map_err(|it| it.to_string()));
+            }
+            Question::Peers { peers, decisive } => self.ask_peers(peers, &decisive).await,
+            Question::Roster(initial) => join::find_cluster(start, &initial, facts).await,
+            Question::Notices => {
+                facts.restore.record.notices = restorer?.source.notices_if_quick().await;
+                facts.round.has_notices = true;
+            }
+            Question::Timelines => return Ok(Box::pin(restorer?.list(facts)).await.err()),
+            Question::Tip => return Ok(Box::pin(restorer?.read_tip(facts)).await.err()),
+            Question::Archive(peers) => self.ask_archive(peers).await?,
+            Question::Etcd(new_cluster) => {
+                self.takeover = Some(Takeover::open(start, new_cluster).await?);
+            }
+        }
+        Ok(None)
+    }
+
+    async fn ask_peers(&mut self, peers: Vec<Peer>, decisive: &[Peer]) {
+        let limit = match self.facts.directory.contents {
+            Contents::Member { .. } => stateful_set::call_timeout(self.start.config),
+            _ => TIMEOUT,
+        };
+        let (mut asked, mut answers) = (
+            ask_all(self.start, peers, self.takeover.is_some(), limit),
+            Vec::new(),
+        );
+        while let Some((peer, answer)) = asked.next().await {
+            if let Some(takeover) = &self.takeover {
+                takeover.admit(&peer, &answer);
+            }
+            let is_decisive = answer.running().is_some() && peer.is_among(decisive);
+            answers.push((peer, answer));
+            if is_decisive {
+                break;
+            }
+        }
+        answers.sort_by(|one, other| one.0.urls.cmp(&other.0.urls));
+        self.facts.note_answers(answers);
+    }
+
+    /// Doesn't wait for silent members once the archive has news.
+    async fn ask_archive(&mut self, peers: Vec<Peer>) -> anyhow::Result<()> {
+        let (start, facts) = (self.start, &mut self.facts);
+        let seen = match (self.archive.take(), &start.config.archive) {
+            (Some(seen), _) => seen,
+            (_, Archive::To(archive)) => {
+                (start.progress).set_stage("checking that the archive is empty and writable");
+                (facts.pass.checking_since, facts.answers) = (Some(facts.now), Vec::new());
+                empty_start::watch_archive(start, archive, override_of(facts))?
+            }
+            _ => bail!("there is no archive"),
+        };
+        let seen = self.archive.insert(seen);
+        let asked = async {
+            let mut asked = ask_all(start, peers, false, TIMEOUT);
+            while let Some((peer, answer)) = asked.next().await {
+                facts.answers.retain(|it| it.0 != peer);
+                facts.answers.push((peer, answer));
+            }
+            sleep(ARCHIVE_PAUSE).await;
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = seen.changed() => {}
+            () = asked => {}
+        }
+        facts.round.archive = Some(seen.borrow_and_update().clone());
+        Ok(())
+    }
+
+    async fn stage(&mut self, stage: Stage) -> anyhow::Result<Failure> {
+        let (start, facts) = (self.start, &mut self.facts);
+        let restorer = self.restorer.as_mut().context("there is no archive");
+        let takeover = self.takeover.as_mut().context("there is no takeover");
+        let is_progress = !matches!(stage, Stage::BackOff(_));
+        let done = match stage {
+            Stage::Offer(status) => {
+                restorer?.offer(*status, &mut facts.restore).await?;
+                Ok(())
+            }
+            Stage::Rebuild(tip) => Box::pin(restorer?.rebuild(tip, facts)).await,
+            Stage::Probe => Box::pin(restorer?.probe(&mut facts.restore)).await,
+            Stage::Pick(members) => Box::pin(restorer?.pick(members, &mut facts.restore)).await,
+            Stage::Adopt(plan) => Box::pin(restorer?.adopt(*plan, &mut facts.restore)).await,
+            Stage::BackOff(cause) => Err(anyhow::Error::msg(cause)),
+            Stage::DropPlan(reason) => {
+                tracing::warn!(reason, "discarding the restored data");
+                facts
+                    .restore
+                    .status
+                    .iter_mut()
+                    .for_each(|it| it.plan = None);
+                self.port.show(facts.answer(), None);
+                restorer?.workspace.discard().await
+            }
+            Stage::Convert => {
+                takeover?.convert().await?;
+                Ok(())
+            }
+            Stage::Copy(newest, origin) => {
+                let takeover = takeover?;
+                takeover.withdraw();
+                self.port
+                    .show(Answer::Etcd(takeover.status), Some(takeover.pages()));
+                takeover.copy(&newest, origin).await
+            }
+            Stage::InstallRestore => {
+                restorer?.workspace.install().await?;
+                return self.inspect_again();
+            }
+            Stage::InstallEtcd => {
+                takeover?.install()?;
+                return self.inspect_again();
+            }
+            Stage::Snapshot(new_cluster, archived) => {
+                self.clean_up().await?;
+                restore_snapshot(start, new_cluster, archived).await?;
+                return self.inspect_again();
+            }
+            Stage::DiscardUnfinished => {
+                discard_staged(start).await?;
+                return self.inspect_again();
+            }
+            Stage::DiscardSnapshot => {
+                tracing::info!(
+                    "discarding the restored snapshot, because the cluster is already running"
+                );
+                let (dir, disk) = (&start.config.data_dir, &start.env.disk);
+                // If the process is killed after the rename, the next start discards it as an unfinished restore.
+                disk.rename(&Layout::Member.under(dir), &Layout::Restoring.under(dir))?;
+                disk.sync_dir(dir)?;
+                discard_staged(start).await?;
+                facts.start_over();
+                return self.inspect_again();
+            }
+            Stage::StartOver => {
+                facts.start_over();
+                Ok(())
+            }
+        };
+        facts.restore.has_progressed |= is_progress && done.is_ok();
+        Ok(done.err())
+    }
+
+    async fn wait(&mut self, wait: Wait, began: Instant) -> Failure {
+        if !wait.reason.is_empty() {
+            let progress = self.start.progress;
+            progress.set_unlogged(if wait.is_early { &wait.advice } else { "" });
+            progress.set_stage_with_advice(&wait.reason, &wait.advice);
+        }
+        sleep(wait.pause).await;
+        self.facts.restore.has_progressed |= wait.is_expected;
+        if wait.ends_pass {
+            self.facts.now = began.elapsed();
+            self.facts.next_pass();
+        }
+        None
+    }
+
+    fn inspect_again(&mut self) -> anyhow::Result<Failure> {
+        (self.facts.directory, self.was_empty) = inspect(self.start)?;
+        Ok(None)
+    }
+
+    /// Fails if an operator has restored into the directory meanwhile.
+    async fn check_still_empty(&self) -> anyhow::Result<()> {
+        let (disk, dir) = (
+            self.start.env.disk.clone(),
+            self.start.config.data_dir.clone(),
+        );
+        let is_empty = move || auto_restore::is_empty(disk.as_ref(), &dir);
+        ensure!(
+            !self.was_empty || self.start.worker.run(is_empty).await??,
+            self.filled()
+        );
+        Ok(())
+    }
+
+    fn filled(&self) -> String {
+        let shown = self.start.config.data_dir.display();
+        format!(
+            "data directory {shown} is no longer empty: start this member again to use its data"
+        )
+    }
+
+    /// Removes what an automatic restore has staged in vain.
+    async fn clean_up(&mut self) -> anyhow::Result<()> {
+        match &mut self.restorer {
+            Some(restorer) if self.facts.directory.can_restore => {
+                restorer.workspace.discard().await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn restart(&self, cluster: ClusterId, node: NodeId) -> anyhow::Result<StartMode> {
+        if !self.facts.directory.has_restored {
+            warn_of_ignored_flags(self.start.config, cluster, node);
+        }
+        let pods = stateful_set::check_before_forcing(self.start, cluster)?;
+        self.port.show(Answer::Starting(cluster), None);
+        Ok(StartMode::Restart {
+            cluster,
+            node,
+            pods,
+        })
+    }
+
+    async fn found(
+        &mut self,
+        new: NewCluster,
+        mode: fn(NewCluster) -> StartMode,
+    ) -> anyhow::Result<StartMode> {
+        if !self.facts.directory.has_restored {
+            warn_of_ignored_flags(self.start.config, new.cluster, new.node);
+        }
+        self.finish(new.cluster, mode(new)).await
+    }
+
+    async fn finish(&mut self, cluster: ClusterId, mode: StartMode) -> anyhow::Result<StartMode> {
+        self.clean_up().await?;
+        let contents = Contents::of(&self.start.config.data_dir, self.start.env.disk.as_ref())?;
+        ensure!(
+            !self.was_empty || matches!(contents, Contents::Nothing { .. }),
+            self.filled()
+        );
+        self.port.show(Answer::Starting(cluster), None);
+        Ok(mode)
+    }
+}
+
+/// Completes the renames that an earlier process left undone, and reads the data directory. Also returns whether it is
+/// empty.
+fn inspect(start: &Start<'_>) -> anyhow::Result<(Directory, bool)> {
     let (config, disk) = (start.config, start.env.disk.as_ref());
     let dir = &config.data_dir;
     from_etcd::finish_take_over(dir, start.env)
         .with_context(|| format!("cannot use data directory {}", dir.display()))?;
     data_dir::put_removed_aside(dir, disk, Deployment::of(config).clears_removed_data())?;
-    Contents::of(dir, disk)
+    let contents = Contents::of(dir, disk)?;
+    let has_nothing = matches!(
+        contents,
+        Contents::Nothing { .. } | Contents::UnfinishedRestore
+    );
+    let is_empty = has_nothing && auto_restore::is_empty(disk, dir)?;
+    let may_restore = config.archive_auto_restore && matches!(config.archive, Archive::To(_));
+    let identity = data_dir::read_identity(disk, &Layout::Member.under(dir))?;
+    let directory = Directory {
+        can_restore: may_restore && is_empty && !auto_restore::has_manual_restore(disk, dir)?,
+        has_restored: auto_restore::is_installed(disk, dir),
+        is_from_etcd: identity.is_some_and(|it| it.etcd_log_end.is_some()),
+        is_newcomer: has_nothing && !newcomer::contacts(start).is_empty(),
+        lower_pods: match contents {
+            Contents::Member { .. } => stateful_set::lower_pods(config)?,
+            _ => Vec::new(),
+        },
+        contents,
+    };
+    Ok((directory, is_empty))
 }
 
-async fn without_data(
-    start: &Start<'_>,
-    incarnation: u64,
-    peers: &mut [Box<dyn Listener>],
-) -> anyhow::Result<StartMode> {
-    let contacts = newcomer::contacts(start);
-    if !contacts.is_empty() {
-        return match Box::pin(newcomer::join(start, &contacts, incarnation, peers)).await? {
-            Some(mode) => Ok(mode),
-            None => Box::pin(decide(start, peers)).await,
-        };
-    }
-    let is_pod = !Deployment::of(start.config).has_fixed_list() && start.config.discovery.is_none();
-    loop {
-        let (initial, state) = listed(start, Some(incarnation)).await?;
-        let mut can_restore = false;
-        let running = match auto_restore::archive(start)? {
-            None => None,
-            // The leader has already admitted this pod.
-            Some(_) if is_pod && state == ClusterState::Existing => {
-                auto_restore::clean_up(start).await?;
-                None
-            }
-            Some(archive) => {
-                match Box::pin(auto_restore::run(start, archive, &initial, peers)).await? {
-                    Outcome::Restored(cluster) => return Ok(StartMode::Bootstrap(cluster)),
-                    Outcome::FirstStart => {
-                        can_restore = true;
-                        None
-                    }
-                    Outcome::Running(_) if is_pod => {
-                        sleep(ADMISSION_PAUSE).await;
-                        continue;
-                    }
-                    Outcome::Running(cluster) => Some(cluster),
-                }
-            }
-        };
-        let mode = join_or_bootstrap(start, &initial, state, running).await?;
-        if let StartMode::Bootstrap(new) = &mode {
-            let next = empty_start::wait(start, &initial, new.cluster, can_restore, peers);
-            let (next, archived) = match running {
-                None => Box::pin(next).await?,
-                Some(_) => (Next::Bootstrap, 0),
-            };
-            if next == Next::DecideAgain {
-                continue;
-            }
-            if let Some(snapshot) = start.snapshot {
-                restore_snapshot(start, snapshot, new, archived).await?;
-            }
-        }
-        return Ok(mode);
-    }
+async fn discard_staged(start: &Start<'_>) -> anyhow::Result<()> {
+    let staging = Staging::open(&start.config.data_dir, start.env)?;
+    Ok(start.worker.run(move || staging.discard()).await??)
 }
 
 async fn restore_snapshot(
     start: &Start<'_>,
-    backup: &Path,
-    new_cluster: &NewCluster,
+    new: NewCluster,
     archived: Revision,
 ) -> anyhow::Result<()> {
+    let backup = start.snapshot.context("there is no snapshot")?;
     let (file, dir) = (backup.to_owned(), start.config.data_dir.clone());
-    let (new, env, keeps) = (
-        new_cluster.clone(),
-        start.env.clone(),
-        start.keeps_revisions,
-    );
+    let (env, keeps) = (start.env.clone(), start.keeps_revisions);
     let mut report = start.reporter("restoring the snapshot");
     let job = move || restore::at_start((&file, &dir), &new, archived, keeps, &env, &mut report);
     let revision = (start.worker.run(job).await?).context("cannot restore the snapshot")?;
     tracing::info!(revision, backup = %backup.display(), "restored");
     Ok(())
-}
-
-/// `running` is the cluster that a listed member is known to run in.
-async fn join_or_bootstrap(
-    start: &Start<'_>,
-    initial: &InitialCluster,
-    state: ClusterState,
-    running: Option<ClusterId>,
-) -> anyhow::Result<StartMode> {
-    let config = start.config;
-    let is_running = state == ClusterState::Existing;
-    if is_running || config.looks_for_cluster {
-        match join::find_cluster(start, initial, is_running).await? {
-            Ok(joining) => return Ok(StartMode::Join(joining)),
-            Err(unanswered) => ensure!(!is_running || start.snapshot.is_some(), "{unanswered}"),
-        }
-    }
-    quorate_directory::check_nothing_is_misplaced(start.env.disk.as_ref(), &config.data_dir)?;
-    let new_cluster = NewCluster::of(initial)?;
-    // An automatically restored cluster has a different ID from the one that the flags produce. If this member
-    // bootstrapped with the flags' ID, the running members wouldn't reject it, because they wouldn't recognize it.
-    // Enough empty members could then form a second cluster.
-    if let Some(running) = running.filter(|running| *running != new_cluster.cluster) {
-        bail!(
-            "member {} has already been bootstrapped: a member of cluster {} is running; to bring this machine back, \
-             remove its member, add it again and start it with --initial-cluster-state existing; if the cluster has \
-             lost its quorum for good, first restart the survivor with the highest revision with \
-             --force-new-cluster",
-            initial.name,
-            HexId(running)
-        );
-    }
-    ensure!(
-        start.snapshot.is_some() || !config.take_over_etcd,
-        "--take-over-etcd is set, but {} has no data: is the volume mounted?",
-        config.data_dir.display()
-    );
-    Ok(StartMode::Bootstrap(new_cluster))
-}
-
-/// Returns the initial members according to the StatefulSet, discovery or the flags, and whether their cluster is
-/// already running. `joins_as` is the incarnation of an empty data directory. It is `None` for a member that has data,
-/// because such a member cannot join.
-async fn listed(
-    start: &Start<'_>,
-    joins_as: Option<u64>,
-) -> anyhow::Result<(InitialCluster, ClusterState)> {
-    let config = start.config;
-    let initial = match (&config.discovery, Deployment::of(config).stateful_set()) {
-        (Some(discovery), _) => discovery::find(start, discovery).await?,
-        (None, Some(set)) => return stateful_set::arrive(start, set, joins_as).await,
-        (None, None) => InitialCluster::of(config),
-    };
-    Ok((initial, config.initial_cluster_state))
 }
 
 /// Warns if the initial cluster flags don't match the member's data. That is not an error, because the flags become
@@ -306,31 +452,6 @@ fn warn_of_ignored_flags(config: &Config, cluster: ClusterId, node: NodeId) {
              and do not change the membership; their URLs only help to find members that have moved"
         );
     }
-}
-
-/// Rejects data that was restored for a smaller cluster. Members restored that way would each bootstrap their own
-/// cluster.
-fn check_restored_for(
-    config: &Config,
-    listed: &InitialCluster,
-    restored: &NewCluster,
-) -> anyhow::Result<()> {
-    let mut names: Vec<&str> = restored
-        .members
-        .values()
-        .map(|member| member.name.as_str())
-        .collect();
-    names.sort_unstable();
-    ensure!(
-        listed.members.len() <= names.len(),
-        "data directory {} was restored for a cluster containing only {}, but --initial-cluster \
-         lists {} members: delete the directory, and restore each member with the full \
-         --initial-cluster",
-        config.data_dir.display(),
-        names.join(", "),
-        listed.members.len()
-    );
-    Ok(())
 }
 
 /// Whether the data directory already holds a member. An unusable directory counts too, so that startup reports what is

@@ -1,33 +1,24 @@
 //! A machine without data asks a running cluster to admit it: because of `--join`, or because its former member was
-//! removed for its silence. It never founds an empty cluster.
+//! removed for its silence.
 
 use super::Start;
-use super::auto_restore::{self, Outcome};
 use super::join::{ask_roster, confirm};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_base::config::Config;
-use quorate_base::env::{Env, Listener};
+use quorate_base::env::Env;
 use quorate_base::types::HexId;
-use quorate_directory::{InitialCluster, data_dir};
-use quorate_node::{self as node, Deployment, Joining, Node, StartMode};
+use quorate_directory::data_dir;
+use quorate_directory::start::{Entry, Joining};
+use quorate_node::{self as node, Deployment, Node};
 use quorate_proto::peer::admit_request::Kind;
 use quorate_proto::peer::{AdmitRequest, RosterResponse};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The pause between two requests for admission.
-const PAUSE: Duration = Duration::from_secs(1);
 /// How often a member that has its former member's data checks whether it can delete that.
 const DELETION_INTERVAL: Duration = Duration::from_secs(5);
-
-enum Answer {
-    Admitted(Joining),
-    /// The cluster is running.
-    NotYet(String),
-    Nothing(String),
-}
 
 /// The peer URLs at which a member without data must ask for admission. Empty if it starts in another way.
 pub(super) fn contacts(start: &Start<'_>) -> Vec<String> {
@@ -56,67 +47,11 @@ pub(super) fn request(config: &Config, peer_urls: Vec<String>, incarnation: u64)
     }
 }
 
-/// Waits until the member is admitted. Returns `None` if the data directory must be inspected again.
-pub(super) async fn join(
-    start: &Start<'_>,
-    contacts: &[String],
-    incarnation: u64,
-    peers: &mut [Box<dyn Listener>],
-) -> anyhow::Result<Option<StartMode>> {
-    let (config, disk) = (start.config, start.env.disk.as_ref());
-    quorate_directory::check_nothing_is_misplaced(disk, &config.data_dir)?;
-    let request = AdmitRequest {
-        kind: Kind::Machine.into(),
-        name: config.name.clone(),
-        former_id: data_dir::former_id(&config.data_dir, disk)?,
-        ..request(config, config.advertise_peer_urls.clone(), incarnation)
-    };
-    let mut archive = auto_restore::archive(start)?;
-    let restores = archive.is_some();
-    start.progress.set_stage("looking for the cluster");
-    loop {
-        let why = match (ask(start, contacts, &request).await, archive) {
-            (Answer::Admitted(joining), _) => {
-                if restores {
-                    auto_restore::clean_up(start).await?;
-                }
-                return Ok(Some(StartMode::Join(joining)));
-            }
-            // This machine may have been a voter of a cluster that has lost all its data. The others then need it for
-            // the restore.
-            (Answer::Nothing(why), Some(settings)) => {
-                let initial = InitialCluster::of(config);
-                let restored = Box::pin(auto_restore::run(start, settings, &initial, peers));
-                let outcome = tokio::select! {
-                    biased;
-                    outcome = restored => outcome?,
-                    () = until_led(start, contacts) => return Ok(None),
-                };
-                if let Outcome::Restored(cluster) = outcome {
-                    return Ok(Some(StartMode::Bootstrap(cluster)));
-                }
-                archive = None;
-                why
-            }
-            (Answer::NotYet(why) | Answer::Nothing(why), _) => why,
-        };
-        let stage = format!("waiting to join the cluster: {why}");
-        start.progress.set_stage(&stage);
-        sleep(PAUSE).await;
-    }
-}
-
-async fn until_led(start: &Start<'_>, contacts: &[String]) {
-    while find_leader(start, contacts).await.is_err() {
-        sleep(PAUSE).await;
-    }
-}
-
 /// The leader's member list. Any contact can name the leader.
-async fn find_leader(start: &Start<'_>, contacts: &[String]) -> Result<RosterResponse, Answer> {
+async fn find_leader(start: &Start<'_>, contacts: &[String]) -> Result<RosterResponse, Entry> {
     let (limit, mut asked) = (start.config.request_timeout(), FuturesUnordered::new());
     for url in contacts {
-        // This member's own port is open, but doesn't answer yet.
+        // This member's own port is open, but has no member list.
         if !start.config.advertise_peer_urls.contains(url) {
             asked.push(async move {
                 match ask_roster(start, std::slice::from_ref(url), limit).await {
@@ -136,23 +71,29 @@ async fn find_leader(start: &Start<'_>, contacts: &[String]) -> Result<RosterRes
     }
     errors.sort();
     Err(match (is_running, errors.join("; ")) {
-        (true, errors) => Answer::NotYet(format!("no leader answers ({errors})")),
+        (true, errors) => Entry::NotYet(format!("no leader answers ({errors})")),
         (false, errors) if errors.is_empty() => {
-            Answer::Nothing("--join lists no other member".to_owned())
+            Entry::Nothing("--join lists no other member".to_owned())
         }
-        (false, errors) => Answer::Nothing(format!("no member answers ({errors})")),
+        (false, errors) => Entry::Nothing(format!("no member answers ({errors})")),
     })
 }
 
 /// Asks for admission once.
-async fn ask(start: &Start<'_>, contacts: &[String], request: &AdmitRequest) -> Answer {
-    match find_leader(start, contacts).await {
+pub(super) async fn ask(start: &Start<'_>, incarnation: u64) -> anyhow::Result<Entry> {
+    let config = start.config;
+    let request = AdmitRequest {
+        kind: Kind::Machine.into(),
+        name: config.name.clone(),
+        former_id: data_dir::former_id(&config.data_dir, start.env.disk.as_ref())?,
+        ..request(config, config.advertise_peer_urls.clone(), incarnation)
+    };
+    Ok(match find_leader(start, &contacts(start)).await {
         Ok(roster) => {
-            let admitted = ask_leader(start, &roster, request).await;
-            admitted.map_or_else(Answer::NotYet, Answer::Admitted)
+            (ask_leader(start, &roster, &request).await).map_or_else(Entry::NotYet, Entry::Admitted)
         }
-        Err(answer) => answer,
-    }
+        Err(entry) => entry,
+    })
 }
 
 async fn ask_leader(

@@ -15,7 +15,6 @@ mod text;
 
 pub(crate) use archive::ArchiveCheck;
 pub(super) use own::Files;
-pub(super) use text::keep_own_setting;
 
 use super::progress::{Progress, Successor};
 use peers::{Neighbors, Round};

@@ -4,20 +4,13 @@ use crate::Deployment;
 use crate::lifecycle::progress::Successor;
 use quorate_archive::succession::{Heir, Shortfall};
 use quorate_base::config::Config;
+use quorate_directory::keep_own_setting;
 
 pub(super) fn shortfall_code(shortfall: Shortfall) -> String {
     format!(
         "archive-{:x}-{}",
         shortfall.line.random, shortfall.archived.revision
     )
-}
-
-/// The setting that adds `code` to `--keep-own-data`. It keeps the existing codes, because a member can need several.
-pub(in crate::lifecycle) fn keep_own_setting(config: &Config, code: String) -> String {
-    let mut codes = config.keep_own_data.clone();
-    codes.push(code);
-    let setting = Deployment::of(config).advice("--keep-own-data", "QUORATE_KEEP_OWN_DATA");
-    format!("{setting}={}", codes.join(","))
 }
 
 pub(super) fn superseded(config: &Config, successor: &Successor) -> String {

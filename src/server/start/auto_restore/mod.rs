@@ -1,99 +1,158 @@
-//! `--archive-auto-restore`: members that have all lost their data restore the archive together.
-//!
-//! A member without data serves its [status](protocol) on the peer port, and repeats these [steps](attempt):
-//!
-//! 1. It asks the members that its flags list. If one is running, the member starts as it would without the setting,
-//!    and doesn't need the bucket. It does the same if the archive has no timeline.
-//! 2. If none has data, it [rebuilds](source) the archive's newest state. That shows the lost cluster's voters, and the
-//!    members that it had removed. The [roll] is the voters, the replicas, and everyone whom a member's flags list,
-//!    except for those that were removed.
-//! 3. The voter with the lowest peer URL is the *picker*. Once everyone is empty, it writes a request for a new base
-//!    to the bucket, which any live leader would answer. If the archive stays unchanged, the picker makes a [plan]: the
-//!    timeline, the entry, the revision bump, the members and a random cluster token. The members are those of the
-//!    roll, except for learners and replicas.
-//! 4. Each member of the plan checks it against its own rebuilt state, [stages](workspace) the result together with the
-//!    plan, and shows the plan in its status.
-//! 5. A member that sees the same plan on all members moves its data into place, and bootstraps the new cluster.
-//!
-//! In every other case the member waits, and reports the cause and the [manual] command.
-//!
-//! # Why there is never a second live cluster
-//!
-//! * **The old cluster is gone.** Step 5 needs every old voter to hold the plan, which only a member without data can
-//!   do. A member that doesn't answer is never assumed to be gone, even if nothing writes to the bucket.
-//! * **A copy of the members is noticed.** The same peer URLs can exist twice, for example `localhost` or a StatefulSet's
-//!   names in two Kubernetes clusters. The original's leader then answers the request of step 3, and the copies wait.
-//!   That needs an original that can reach the bucket, so give a copy its own archive.
-//! * **No answer is outdated.** The answer that counts is the plan itself. Its token is new, so no earlier process can
-//!   have given that answer. It is stored in the data directory, so a restart keeps it and a new disk doesn't have it.
-//! * **An answer is binding.** A member that holds a plan starts nothing else. It drops the plan only if the picker
-//!   holds another, a member of the plan runs in another cluster, or the archive has changed while all still wait.
-//! * **Two plans cannot both succeed.** Both contain every old voter, and a directory holds one plan. After step 5,
-//!   the usual check of a first start also requires a majority of directories with the same cluster ID and data.
-//! * **One membership change that the bucket missed is harmless**, because the old voters are still at least half of
-//!   the new ones. After several, a majority could consist of members that neither the archive nor any flag names. No
-//!   member can detect that. To make it less likely, all listed members must answer too, unless they were removed. A
-//!   learner or a removed member that has the old cluster's data blocks the restore. So does a silent replica, because
-//!   swaps make such changes without an operator.
-//!
-//! # Crashes
-//!
-//! Before step 4, a member starts over. After it, the member resumes with its plan. One that loses its disk again, even
-//! the picker, takes the plan from any member that still holds it. If all have already moved on, it waits for the
-//! operator. A member without the setting never counts as empty, so the others wait.
+//! Carries out the steps of an automatic restore. `src/directory/start/restore.rs` decides on them.
 
-mod attempt;
-mod manual;
-mod plan;
-mod protocol;
-mod roll;
 mod source;
 mod workspace;
 
-pub(super) use attempt::Outcome;
+pub(super) use workspace::{has_manual_restore, is_empty, is_installed};
 
 use super::Start;
-use attempt::Attempt;
-use quorate_base::config::{Archive, ArchiveSettings};
-use quorate_base::env::Listener;
-use quorate_directory::InitialCluster;
+use anyhow::{Context, ensure};
+use quorate_archive::ArchiveLine;
+use quorate_archive::notices::Notices;
+use quorate_base::config::ArchiveSettings;
+use quorate_base::telemetry::time_text;
+use quorate_base::types::HexId;
+use quorate_directory::Deployment;
+use quorate_directory::start::{Facts, Peer, Plan, Restore, Status, Tip, start_empty_setting};
+use source::{Rebuilt, Source};
 use workspace::Workspace;
 
-/// The archive to restore from, if the setting is on and the data directory holds nothing that must be kept.
-pub(super) fn archive<'a>(start: &Start<'a>) -> anyhow::Result<Option<&'a ArchiveSettings>> {
-    let (config, disk) = (start.config, start.env.disk.as_ref());
-    let Archive::To(archive) = &config.archive else {
-        return Ok(None);
-    };
-    let applies = config.archive_auto_restore
-        && workspace::is_empty(disk, &config.data_dir)?
-        && !workspace::has_manual_restore(disk, &config.data_dir)?;
-    Ok(applies.then_some(archive))
+pub(super) struct Restorer<'a> {
+    pub source: Source<'a>,
+    pub workspace: Workspace,
+    /// The timeline of the last tip.
+    line: ArchiveLine,
+    rebuilt: Option<Rebuilt>,
 }
 
-/// Whether this member's data began with an automatic restore. Its cluster then doesn't match the flags.
-pub(super) fn has_run(start: &Start<'_>) -> bool {
-    workspace::is_installed(start.env.disk.as_ref(), &start.config.data_dir)
-}
-
-/// Returns once the archive is restored, or once it is clear that no restore is needed. Meanwhile it answers the other
-/// members on the `peers` listeners.
-pub(super) async fn run(
-    start: &Start<'_>,
-    archive: &ArchiveSettings,
-    initial: &InitialCluster,
-    peers: &mut [Box<dyn Listener>],
-) -> anyhow::Result<Outcome> {
-    let attempt = Attempt::resume(start, archive, initial).await?;
-    let status = attempt.status();
-    tokio::select! {
-        biased;
-        outcome = Box::pin(attempt.run()) => outcome,
-        never = super::peer_http::serve(peers, status.into()) => match never {},
+impl<'a> Restorer<'a> {
+    pub(super) fn new(start: &'a Start<'a>, archive: &'a ArchiveSettings) -> Self {
+        Self {
+            source: Source { start, archive },
+            workspace: Workspace::new(start),
+            line: ArchiveLine::default(),
+            rebuilt: None,
+        }
     }
-}
 
-/// Removes what an interrupted automatic restore has left.
-pub(super) async fn clean_up(start: &Start<'_>) -> anyhow::Result<()> {
-    Workspace::new(start).discard().await
+    /// Continues with the plan that this or an earlier process has staged, if there is one.
+    pub(super) async fn offer(
+        &mut self,
+        status: Status,
+        restore: &mut Restore,
+    ) -> anyhow::Result<()> {
+        let plan = match restore.status.take() {
+            Some(earlier) => earlier.plan,
+            None => {
+                let stage = "this member has no data: checking the other members and the archive";
+                self.source.start.progress.set_stage(stage);
+                self.workspace.staged_plan(&status.member).await?
+            }
+        };
+        restore.status = Some(Status { plan, ..status });
+        Ok(())
+    }
+
+    /// With `--archive-start-empty`, an archive that was never readable counts as empty.
+    pub(super) async fn list(&self, facts: &mut Facts<'_>) -> anyhow::Result<()> {
+        let has_timelines = match self.source.has_timelines().await {
+            Err(error) if !facts.restore.has_seen_timelines => {
+                let setting = start_empty_setting(facts.config);
+                ensure!(
+                    facts.config.archive_start_empty,
+                    "{error:#}. If this is a new cluster, {setting} starts it anyway"
+                );
+                false
+            }
+            listed => listed?,
+        };
+        facts.note_timelines(has_timelines);
+        if facts.restore.is_archive_empty {
+            tracing::warn!(archive = %self.source.archive.url, "the archive is empty, so there is nothing to restore");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_tip(&mut self, facts: &mut Facts<'_>) -> anyhow::Result<()> {
+        let (line, tip) = self.source.tip().await?;
+        self.line = line;
+        facts.note_tip(tip);
+        Ok(())
+    }
+
+    pub(super) async fn rebuild(&mut self, tip: Tip, facts: &mut Facts<'_>) -> anyhow::Result<()> {
+        let (line, restore) = (self.line, &mut facts.restore);
+        (self.rebuilt, restore.rebuilt) = (None, None);
+        tracing::info!(timeline = %line, "no listed member has shown any data; reading the archive");
+        let stage = format!("restoring timeline {line} from the archive");
+        self.source.start.progress.set_stage(&stage);
+        let (rebuilt, mut record) = match self
+            .source
+            .rebuild(line, tip.clone(), &mut self.workspace)
+            .await
+        {
+            Ok(both) => both,
+            Err(error) => return self.workspace.discard().await.and(Err(error)),
+        };
+        if !Deployment::of(facts.config).has_fixed_list() {
+            // A StatefulSet's list is current, so a pod that it names is wanted even if it was once removed.
+            record.ids.clear();
+            record.notices = Notices::default();
+        }
+        (restore.rebuilt, restore.record) = (Some((tip, rebuilt.filled.what.point.index)), record);
+        (self.rebuilt, facts.failure) = (Some(rebuilt), None);
+        Ok(())
+    }
+
+    pub(super) async fn probe(&self, restore: &mut Restore) -> anyhow::Result<()> {
+        let stage = "checking that no other cluster writes to the archive";
+        self.source.start.progress.set_stage(stage);
+        restore.probed = Some(self.source.probe().await?);
+        Ok(())
+    }
+
+    pub(super) async fn pick(
+        &mut self,
+        members: Vec<Peer>,
+        restore: &mut Restore,
+    ) -> anyhow::Result<()> {
+        let rebuilt = self.rebuilt.as_ref().context("nothing is rebuilt")?;
+        let (point, random) = (
+            rebuilt.filled.what.point,
+            self.source.start.env.randomness.next_u64(),
+        );
+        let plan = Plan {
+            tip: rebuilt.tip.clone(),
+            entry: point.index,
+            bump: Box::pin(self.source.reserve(point)).await?,
+            members,
+            token: format!("restored-{random:016x}"),
+        };
+        self.adopt(plan, restore).await
+    }
+
+    /// Stages the plan. The other members learn of it only once it is durable.
+    pub(super) async fn adopt(&mut self, plan: Plan, restore: &mut Restore) -> anyhow::Result<()> {
+        let status = restore.status.as_mut().context("nothing is offered")?;
+        let new_cluster = plan.new_cluster(&status.member)?;
+        restore.rebuilt = None;
+        let Rebuilt { state, filled, .. } = self.rebuilt.take().context("nothing is rebuilt")?;
+        let (cluster, point) = (HexId(new_cluster.cluster), filled.what.point);
+        self.source
+            .start
+            .progress
+            .set_stage("checking the restored data");
+        let revision = (self.workspace.stage(&plan, new_cluster, state, filled)).await?;
+        tracing::info!(
+            timeline = plan.tip.timeline,
+            entry = plan.entry,
+            archived_revision = point.revision,
+            as_of = %time_text(point.unix_ms),
+            revision,
+            %cluster,
+            "restored the archive; waiting for the other members to do the same"
+        );
+        status.plan = Some(plan);
+        Ok(())
+    }
 }

@@ -1,7 +1,5 @@
 //! Reads the archive.
 
-use super::plan::{Peer, Tip};
-use super::roll::Record;
 use super::workspace::Workspace;
 use crate::start::Start;
 use anyhow::{Context, ensure};
@@ -15,6 +13,7 @@ use quorate_base::env::network::BoxFuture;
 use quorate_base::types::{HexId, Revision};
 use quorate_directory::from_archive::{self, Reached};
 use quorate_directory::staging::Filled;
+use quorate_directory::start::{Peer, Record, Tip};
 use quorate_raft::{members_of, voters_of};
 use quorate_store::state_machine::{StateMachine, StateOptions};
 use quorate_store::storage::BackgroundWork;
@@ -45,7 +44,7 @@ pub(super) struct Rebuilt {
     pub filled: Filled<Reached>,
 }
 
-pub(super) struct Source<'a> {
+pub(in crate::start) struct Source<'a> {
     pub start: &'a Start<'a>,
     pub archive: &'a ArchiveSettings,
 }
@@ -74,7 +73,7 @@ impl Source<'_> {
     }
 
     /// The archive's notices, or none if the bucket doesn't answer at once.
-    pub(super) async fn notices_if_quick(&self) -> Notices {
+    pub(in crate::start) async fn notices_if_quick(&self) -> Notices {
         let read = async { self.open().ok()?.notices().await.ok() };
         let read = timeout(NOTICES_TIMEOUT, Box::pin(read)).await;
         read.ok().flatten().unwrap_or_default()

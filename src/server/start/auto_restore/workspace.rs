@@ -3,7 +3,6 @@
 //! The plan's file is written first and removed last, so it marks an interrupted restore as automatic. An automatic
 //! restore can be redone, but a manual one can't, because its operator may have wanted another point in time.
 
-use super::plan::{Peer, Plan};
 use crate::start::Start;
 use anyhow::ensure;
 use quorate_base::env::disk::{read_file, write_file_durably};
@@ -14,6 +13,7 @@ use quorate_directory::NewCluster;
 use quorate_directory::data_dir::{Contents, may_be_data, sync_parent};
 use quorate_directory::from_archive::Reached;
 use quorate_directory::staging::{Filled, Staging};
+use quorate_directory::start::{Peer, Plan};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ fn names(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Whether the data directory holds no member, or only one whose first start never finished.
-pub(super) fn is_empty(disk: &dyn Disk, data_dir: &Path) -> anyhow::Result<bool> {
+pub(in crate::start) fn is_empty(disk: &dyn Disk, data_dir: &Path) -> anyhow::Result<bool> {
     Ok(match Contents::of(data_dir, disk)? {
         // A member that has lost only its identity file still has data.
         Contents::Nothing { incarnation: 0 } | Contents::UnfinishedRestore => {
@@ -41,18 +41,18 @@ pub(super) fn is_empty(disk: &dyn Disk, data_dir: &Path) -> anyhow::Result<bool>
     })
 }
 
-pub(super) fn has_manual_restore(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
+pub(in crate::start) fn has_manual_restore(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
     let names = names(disk, &data_dir.join(Layout::Restoring))?;
     Ok(names.iter().any(|name| name != Layout::Lock.name())
         && !names.iter().any(|name| name.starts_with(PLAN)))
 }
 
-pub(super) fn is_installed(disk: &dyn Disk, data_dir: &Path) -> bool {
+pub(in crate::start) fn is_installed(disk: &dyn Disk, data_dir: &Path) -> bool {
     let plan = data_dir.join(Layout::Member).join(PLAN);
     disk.exists(&plan).unwrap_or(false)
 }
 
-pub(super) struct Workspace {
+pub(in crate::start) struct Workspace {
     env: Env,
     worker: Worker,
     data_dir: PathBuf,
@@ -96,18 +96,6 @@ impl Workspace {
             .disk
             .exists(&self.data_dir.join(Layout::Restoring))?
             && !has_manual_restore(self.env.disk.as_ref(), &self.data_dir)?)
-    }
-
-    /// Fails if the directory is no longer empty, which happens if an operator restores into it.
-    pub(super) async fn check_empty(&self) -> anyhow::Result<()> {
-        let (disk, data_dir) = (self.env.disk.clone(), self.data_dir.clone());
-        let check = move || is_empty(disk.as_ref(), &data_dir);
-        ensure!(
-            self.worker.run(check).await??,
-            "data directory {} is no longer empty: start this member again to use its data",
-            self.data_dir.display()
-        );
-        Ok(())
     }
 
     /// The plan that an earlier process has staged. Anything less complete is removed.
@@ -162,7 +150,7 @@ impl Workspace {
         .await
     }
 
-    pub(super) async fn install(&mut self) -> anyhow::Result<()> {
+    pub(in crate::start) async fn install(&mut self) -> anyhow::Result<()> {
         self.with(|staging, disk, data_dir| {
             ensure!(is_empty(disk, data_dir)?, "the data directory is not empty");
             // Rename an unfinished first start before deleting it, so that a crash cannot leave half of it behind.
@@ -183,7 +171,7 @@ impl Workspace {
     }
 
     /// Removes the staging directory, if there is one, and releases its lock.
-    pub(super) async fn discard(&mut self) -> anyhow::Result<()> {
+    pub(in crate::start) async fn discard(&mut self) -> anyhow::Result<()> {
         if self.exists()? {
             self.with(|staging, _, _| {
                 staging.clear_except(PLAN)?;

@@ -25,8 +25,9 @@ mod recovery;
 mod size;
 mod votes;
 
-pub(super) use arrival::{arrive, wait_for_cluster, wait_for_same_cluster};
+pub(super) use arrival::{Arrival, lower_pods};
 pub use departure::{follow, leave_if_unwanted};
+pub(super) use others::call_timeout;
 pub(crate) use pods::likely_peers;
 pub use recovery::advise_on_size;
 pub(super) use recovery::check_before_forcing;

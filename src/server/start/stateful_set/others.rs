@@ -6,7 +6,7 @@ use crate::start::fetch::fetch;
 use http::Request;
 use http::header::HOST;
 use http_body_util::Empty;
-use quorate_base::config::StatefulSet;
+use quorate_base::config::{Config, StatefulSet};
 use quorate_base::env::Network;
 use quorate_base::env::network::without_security;
 use quorate_base::types::ClusterId;
@@ -21,6 +21,10 @@ use tonic::transport::Channel;
 /// The timeout for a call, in election timeouts. The leader consults a quorum first, and may change the membership.
 const CALL_ELECTION_TIMEOUTS: u32 = 5;
 
+pub(in crate::start) fn call_timeout(config: &Config) -> Duration {
+    config.election_timeout * CALL_ELECTION_TIMEOUTS
+}
+
 /// What happens to a connection to a pod's peer port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Port {
@@ -28,7 +32,7 @@ pub(super) enum Port {
     Unreachable,
     /// The pod drops the connection. With peer certificates, a member does that until DNS knows the caller's address.
     Rejects,
-    /// The pod responds. Or it has bound its port but doesn't serve it yet, because it has no data.
+    /// The pod responds. Or it has bound its port, but is too busy to serve it yet.
     Open,
 }
 
@@ -52,10 +56,6 @@ impl Others {
         })
     }
 
-    pub(super) fn call_timeout(&self) -> Duration {
-        self.election_timeout * CALL_ELECTION_TIMEOUTS
-    }
-
     fn addresses(&self, pod: u32) -> Vec<String> {
         self.book.addresses(&self.pods.peer_urls(pod))
     }
@@ -69,7 +69,7 @@ impl Others {
     pub(super) async fn cluster_of(&self, pod: u32) -> Option<ClusterId> {
         let mut client = self.client(pod);
         let asked = quorate_raft::ask(
-            self.call_timeout(),
+            self.election_timeout * CALL_ELECTION_TIMEOUTS,
             client.inspect(InspectRequest::default()),
         );
         let answer = asked.await.answer()?;
@@ -86,7 +86,7 @@ impl Others {
         best
     }
 
-    /// Probes one address. It uses HTTP/1.1, because a pod that is waiting to restore the archive doesn't serve gRPC.
+    /// Probes one address. It uses HTTP/1.1, because a pod without a member ID doesn't serve gRPC.
     async fn port_at(&self, address: &str, limit: Duration) -> Port {
         let without_tls = without_security(address);
         let connected = timeout(limit, self.plain.connect(without_tls.unwrap_or(address)));

@@ -1,26 +1,39 @@
-//! What the members agree on.
+//! What the members of an automatic restore agree on.
 
+use crate::{InitialCluster, NewCluster};
 use anyhow::{Context, ensure};
 use quorate_archive::revisions::REVISION_MAX;
 use quorate_base::types::Revision;
-use quorate_directory::{InitialCluster, NewCluster};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 
 /// A member, as the old cluster, the flags or a plan list it. Only its peer URLs identify it, because its ID changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Peer {
+pub struct Peer {
     pub name: String,
     pub urls: Vec<String>,
 }
 
 impl Peer {
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub fn new(name: &str, urls: &[String]) -> Self {
+        Self {
+            name: name.to_owned(),
+            urls: urls.to_vec(),
+        }
+    }
+
+    /// The members of the list, except for this one.
+    pub fn others_in(initial: &InitialCluster) -> Vec<Self> {
+        let others = initial.members.iter().filter(|it| it.0 != initial.name);
+        others.map(|(name, urls)| Self::new(name, urls)).collect()
+    }
+
+    pub fn is(&self, other: &Self) -> bool {
         self.urls.iter().any(|url| other.urls.contains(url))
     }
 
-    pub(super) fn is_among(&self, peers: &[Self]) -> bool {
+    pub fn is_among(&self, peers: &[Self]) -> bool {
         peers.iter().any(|peer| peer.is(self))
     }
 }
@@ -37,13 +50,13 @@ impl fmt::Display for Peer {
 
 /// The timeline that a restore would choose, and the last entry that its listing shows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Tip {
+pub struct Tip {
     pub timeline: String,
     pub end: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Plan {
+pub struct Plan {
     pub tip: Tip,
     /// The last restored entry.
     pub entry: u64,
@@ -56,12 +69,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn is_picked_by(&self, peer: &Peer) -> bool {
+    pub fn is_picked_by(&self, peer: &Peer) -> bool {
         self.members.first().is_some_and(|picker| picker.is(peer))
     }
 
     /// The planned cluster as `me` starts it. Fails if the plan is invalid or doesn't include `me`.
-    pub(super) fn new_cluster(&self, me: &Peer) -> anyhow::Result<NewCluster> {
+    pub fn new_cluster(&self, me: &Peer) -> anyhow::Result<NewCluster> {
         let own = self.members.iter().find(|member| *member == me);
         let own = own.context("the other members are restoring a cluster without this one")?;
         let names: BTreeSet<_> = self.members.iter().map(|member| &member.name).collect();

@@ -3,15 +3,15 @@
 //! Flags go out of date when members are replaced, and each member has its own. So members show each other their lists,
 //! and all reach the same result from the archive and those lists.
 
+use super::answer::{Answer, Listed, Status};
 use super::plan::Peer;
-use super::protocol::{Answer, Listed, Status};
 use quorate_archive::notices::{Notice, Notices};
 use quorate_base::types::{ClusterId, NodeId};
 use std::collections::BTreeSet;
 
 /// What the archive records about the lost cluster's members. It is empty until the archive has been read.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Record {
+pub struct Record {
     /// Sorted by peer URL, so the picker is the first.
     pub voters: Vec<Peer>,
     /// All members without a vote.
@@ -103,12 +103,14 @@ pub(super) fn call(record: &Record, own: &Status, answers: &[(Peer, Answer)]) ->
             answer.unwrap_or_else(|| Answer::Silent("it has not been asked yet".to_owned()));
         let counts = match answer {
             _ if is_required => true,
-            Answer::Silent(_) => is_learner && answer_of(peer).is_none(),
+            Answer::Silent(_) | Answer::Etcd(_) => is_learner && answer_of(peer).is_none(),
             _ if is_learner => true,
             Answer::Empty(_) => false,
             // A removed member may have been added again, too late for the archive. But if it runs in another cluster,
             // its machine was only reused.
-            Answer::Starting(id) | Answer::Running(id) => record.cluster.is_none_or(|it| it == id),
+            Answer::Starting(id) | Answer::Running(id, _) => {
+                record.cluster.is_none_or(|it| it == id)
+            }
         };
         if counts {
             counted.push((peer.clone(), answer));
@@ -162,8 +164,8 @@ mod tests {
     fn answer(text: &str) -> (Peer, Answer) {
         let answer = match &text[1..2] {
             "?" => Answer::Silent(String::new()),
-            "!" => Answer::Running(LOST_CLUSTER),
-            "*" => Answer::Running(LOST_CLUSTER + 1),
+            "!" => Answer::Running(LOST_CLUSTER, 1),
+            "*" => Answer::Running(LOST_CLUSTER + 1, 1),
             _ => Answer::Empty(Box::new(status(text))),
         };
         (peer(text.chars().next().unwrap()), answer)

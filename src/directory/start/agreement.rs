@@ -15,13 +15,13 @@ const GRACE: Duration = Duration::from_secs(1);
 const OVERDUE: Duration = Duration::from_secs(5);
 
 /// A member that has restored the same backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Standing {
-    pub(super) incarnation: u64,
-    pub(super) attempt: Option<RestoreAttempt>,
-    pub(super) has_joined: bool,
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Standing {
+    pub incarnation: u64,
+    pub attempt: Option<RestoreAttempt>,
+    pub has_joined: bool,
     /// It has writes from after this restore, and no operator has agreed to lose them.
-    pub(super) has_writes: bool,
+    pub has_writes: bool,
 }
 
 /// This member and those that answer.
