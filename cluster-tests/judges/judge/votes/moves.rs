@@ -13,6 +13,8 @@ use std::ops::Range;
 
 /// The time that a swap can take once it is due.
 const SWAP: u64 = 1_000_000;
+/// The leader counts a voter's silence from its last check before the death.
+const CHECK_INTERVAL: u64 = 500_000;
 /// The longest that a spare must have been healthy, if no vote has moved before.
 const HEALTHY_MAX: u64 = 10_000_000;
 /// A spare must have been healthy this many times longer if it or the voter has lost a vote before. If both have, the
@@ -68,13 +70,14 @@ pub(super) fn check(recording: &Recording, voters: &Voters) -> Checked {
                 format!("n{spare} was a healthy spare"),
             ));
         }
-        let Some(done) = done.filter(|it| run.is_calm(&death, &(died..*it))) else {
+        // An earlier silence still counts, until the voter has worked for as long as the timeout.
+        let since = died.saturating_sub(run.replace_after);
+        let Some(done) = done.filter(|it| run.is_calm(&death, &(since..*it))) else {
             continue;
         };
         let took = done.saturating_sub(died);
         slowest = slowest.max(Some(took));
-        // The silence counts from the last response before the death.
-        if took + SAMPLE_DELAY + recording.election_timeout_us() < run.replace_after {
+        if took + SAMPLE_DELAY + CHECK_INTERVAL < run.replace_after {
             violations.push(violation(
                 done,
                 format!("n{node} lost its vote only {} after it died", seconds(took)),

@@ -102,20 +102,16 @@ fn could_call_roll(recording: &Recording, voters: &Voters, entry: &Note, demoted
         let is_faulty = ways.any(|it| (it.0, it.1) == (*node, entry.node));
         *node != entry.node && could_answer(*node, if is_faulty { &during } else { &just_before })
     };
-    // The samples are too far apart to tell which membership the leader had, so either one will do.
-    [
-        entry.at.saturating_sub(SAMPLE_DELAY),
-        entry.at + SAMPLE_DELAY,
-    ]
-    .into_iter()
-    .filter_map(|at| voters.at(at))
-    .any(|membership| {
-        let mut others = membership.voters.clone();
-        others.retain(|it| *it != demoted);
-        let mut able = others.clone();
-        able.retain(|it| could_answer(*it, &during));
-        is_majority(&able, &others) && able.iter().any(could_be_last)
-    })
+    // A member that doesn't vote yet can be replaced without changing the voters.
+    let before = voters.at(entry.at.saturating_sub(SAMPLE_DELAY));
+    let Some(before) = before.filter(|it| it.voters.contains(&demoted)) else {
+        return true;
+    };
+    let mut others = before.voters.clone();
+    others.retain(|it| *it != demoted);
+    let mut able = others.clone();
+    able.retain(|it| could_answer(*it, &during));
+    is_majority(&able, &others) && able.iter().any(could_be_last)
 }
 
 pub(super) fn reads(recording: &Recording, _: &Voters) -> Checked {
