@@ -9,11 +9,16 @@ use quorate_store::mvcc::Store;
 use quorate_store::state_machine::StateOptions;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::Instant;
+
+/// The shortest time between two searches for a limit while there is none. A search reads about ten files.
+const SEARCH_GAP: Duration = Duration::from_secs(4);
 
 pub(super) struct CgroupLimit<'a> {
     replica: &'a Replica,
     worker: &'a Worker,
     resized: Weak<Store>,
+    read: Option<Instant>,
 }
 
 impl<'a> CgroupLimit<'a> {
@@ -22,6 +27,7 @@ impl<'a> CgroupLimit<'a> {
             replica,
             worker,
             resized: Weak::new(),
+            read: None,
         }
     }
 }
@@ -30,6 +36,10 @@ impl Check for CgroupLimit<'_> {
     async fn check(&mut self, _: &Facts) {
         let replica = self.replica;
         let earlier = replica.memory.budget().limit.map(|it| it as u64);
+        if earlier.is_none() && self.read.is_some_and(|it| it.elapsed() < SEARCH_GAP) {
+            return;
+        }
+        self.read = Some(Instant::now());
         let Ok(limit) = self
             .worker
             .run(move || cgroup::memory_limit_after(earlier))
