@@ -342,3 +342,25 @@ fn a_machine_with_a_revoked_certificate_cannot_join() {
     let _third = site.add_replica("n3");
     site.wait_for_roles("n1 (n3)");
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_founder_that_has_become_a_replica_joins_after_an_automatic_restore() {
+    let (site, names) = (Site(tempfile::tempdir().unwrap()), ["n1", "n2", "n3"]);
+    let create = format!(
+        r#"mkdir archive; quorate init {} --archive "file://$PWD/archive"
+        echo QUORATE_ARCHIVE_AUTO_RESTORE=true | tee -a quorate-cluster/members/*/settings"#,
+        names.map(Site::address).join(" ")
+    );
+    run_in(site.0.path(), &create).unwrap();
+    let machines = names.map(|it| site.start(it));
+    site.wait("quorate member demote n3 || :; quorate member list", |it| {
+        it.lines().any(|it| it.ends_with(", true"))
+    });
+    site.run(r#"quorate archive base "file://$PWD/archive""#)
+        .unwrap();
+    drop(machines);
+    site.run("rm -r quorate-cluster/members/*/*.etcd").unwrap();
+    let _machines = names.map(|it| site.start(it));
+    site.wait_for_roles("n1 n2 (n3)");
+}

@@ -8,6 +8,7 @@
 //! | nothing | `--join`, or its member was removed for its silence | the leader | joins, or takes part in a restore |
 //! | nothing | it is a pod, and a cluster is running | the leader | joins |
 //! | nothing | `--archive-auto-restore`, and the archive has data | every voter and listed member | stages the archive's data |
+//! | nothing | `--allow-join`, and a listed member runs in a restored cluster | the leader | joins |
 //! | nothing | `--initial-cluster-state existing` | the leader | joins |
 //! | nothing | a member's files are elsewhere in it | nobody | fails, and says where |
 //! | nothing | the archive has data, or cannot be written to | the archive | waits |
@@ -22,7 +23,7 @@ use super::step::{Question, Row, Stage, Step};
 use super::{empty, join, pod, restore, takeover};
 use crate::data_dir::Contents;
 use crate::{Deployment, InitialCluster, NewCluster};
-use quorate_base::config::ClusterState;
+use quorate_base::config::{AllowJoin, ClusterState};
 use quorate_base::types::{ClusterId, HexId};
 use std::time::Duration;
 
@@ -85,6 +86,12 @@ fn without_data(facts: &Facts<'_>, incarnation: u64) -> Row<Step> {
     join::if_running(facts, &initial, state)?;
     nothing_is_misplaced(facts)?;
     let new_cluster = NewCluster::of(&initial)?;
+    // A founder that had become a replica is left out of a restored cluster.
+    if running.is_some_and(|it| it != new_cluster.cluster)
+        && facts.config.allow_join != AllowJoin::No
+    {
+        return as_newcomer(facts, incarnation);
+    }
     may_found(facts, &initial, &new_cluster, running)?;
     let archived = match running {
         None => empty::if_archive_allows(facts, &initial, new_cluster.cluster)?,

@@ -88,7 +88,11 @@ pub(super) async fn ask(start: &Start<'_>, incarnation: u64) -> anyhow::Result<E
         former_id: data_dir::former_id(&config.data_dir, start.env.disk.as_ref())?,
         ..request(config, config.advertise_peer_urls.clone(), incarnation)
     };
-    Ok(match find_leader(start, &contacts(start)).await {
+    let mut urls = contacts(start);
+    urls.extend(config.initial_cluster.iter().flat_map(|it| it.1.clone()));
+    urls.sort();
+    urls.dedup();
+    Ok(match find_leader(start, &urls).await {
         Ok(roster) => {
             (ask_leader(start, &roster, &request).await).map_or_else(Entry::NotYet, Entry::Admitted)
         }
