@@ -176,6 +176,7 @@ part_simulation() {
     "$OPTIMIZED_LAB" sim --seeds 0..10 --time 15s --repeat 2
     "$OPTIMIZED_LAB" sim --seeds 0..4 --time 2s --nodes 3 --nemesis greedy-clients,over-quota --repeat 3
     "$OPTIMIZED_LAB" sim --seeds 0..2 --time 2s --nodes 3 --nemesis damage-silently --repeat 2
+    "$OPTIMIZED_LAB" sim --seeds 0..3 --time 1s --nodes 3 --nemesis destroy-three-machines,rolling-restart --repeat 2
     "$OPTIMIZED_LAB" sim --regressions
     "$OPTIMIZED_LAB" sim --seed 3 --time 20s --workload serializable,register --nemesis lost-packets-follower --rate 50
     "$OPTIMIZED_LAB" sim --seeds 0..6 --life-story --repeat 2
@@ -184,6 +185,10 @@ part_simulation() {
     [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000..1800
     [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000.. --life-story --budget 10m
 }
+
+part destroy-machines full alone "destroys three voters of a real cluster one after another, and lets empty machines join"
+prepare_destroy-machines() { build_optimized; }
+part_destroy-machines() { "$OPTIMIZED_LAB" run "${BUSY[@]}" --time 20s --nemesis destroy-three-machines --report target/partition/destroy; }
 
 part bugs-full-size full alone "checks that the simulation catches every planted bug in clusters and runs of the usual size"
 prepare_bugs-full-size() { build_optimized; }

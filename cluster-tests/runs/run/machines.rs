@@ -109,14 +109,16 @@ fn has_replica(notes: &Notes) -> bool {
     recent.any(|it| !voters.includes(it.node, u64::MAX) && !is_gone(notes, it.node))
 }
 
-/// The voters, unless a swap is under way, or one of them is destroyed or knows of damage. Losing another machine then
-/// would be a second failure, which three voters don't survive.
+/// The voters, unless a swap hasn't reached all their logs, or one of them is destroyed or knows of damage. Losing
+/// another machine then would be a second failure, which three voters don't survive.
 fn intact_voters(notes: &Notes) -> Option<Vec<usize>> {
     let voters = Voters::sampled(&notes.samples);
-    let newest = voters.changes().last()?;
-    let is_intact = |node: &usize| {
-        let latest = notes.samples.iter().rfind(|it| it.node == *node);
-        latest.is_some_and(|it| !it.knows_damage) && !is_gone(notes, *node)
+    let newest = voters.changes().last().filter(|it| it.is_complete())?;
+    let latest = |node: &usize| {
+        let sample = notes.samples.iter().rfind(|it| it.node == *node);
+        sample.filter(|it| !it.knows_damage && !is_gone(notes, *node))
     };
-    (newest.is_complete() && newest.voters.iter().all(is_intact)).then(|| newest.voters.clone())
+    let samples: Vec<_> = newest.voters.iter().map(latest).collect::<Option<_>>()?;
+    let agree = samples.iter().all(|it| it.voters == samples[0].voters);
+    agree.then(|| newest.voters.clone())
 }
