@@ -83,7 +83,7 @@ struct Record {
 /// What one leader has observed in its term.
 pub(super) struct Spares {
     replace_after: Duration,
-    records: BTreeMap<NodeId, (Role, Record)>,
+    records: BTreeMap<NodeId, (Seen, Record)>,
 }
 
 impl Spares {
@@ -102,9 +102,15 @@ impl Spares {
     pub(super) fn observe(&mut self, members: &[Seen], passed: Duration) {
         let probation = self.probation();
         let advance = |member: &Seen| {
-            let (role, mut record) = *self.records.get(&member.id)?;
+            let (before, mut record) = *self.records.get(&member.id)?;
+            // The change can have happened a moment ago, and no wait may end early.
+            let passed = if before.health == member.health {
+                passed
+            } else {
+                Duration::ZERO
+            };
             // Don't hold what happened to a replica against the voter that it has become.
-            if role != member.role {
+            if before.role != member.role {
                 record.failed = Duration::ZERO;
             }
             let lasted = |holds, since| {
@@ -126,7 +132,7 @@ impl Spares {
             }
             Some(record)
         };
-        let advanced = |it: &Seen| (it.id, (it.role, advance(it).unwrap_or_default()));
+        let advanced = |it: &Seen| (it.id, (*it, advance(it).unwrap_or_default()));
         self.records = members.iter().map(advanced).collect();
     }
 
@@ -226,6 +232,7 @@ mod tests {
                     .find(|it| it.0 == member.id)
                     .map_or(Fit, |it| it.1);
             }
+            self.spares.observe(&self.members, Duration::ZERO);
             let swap = |second| {
                 self.seconds += 1;
                 let at_ms = self.seconds * 1000;
@@ -260,6 +267,14 @@ mod tests {
         let mut late = Cluster::with_replicas(1);
         assert_eq!(late.run(99, &[(3, Down), (4, Working)]), []);
         assert_eq!(late.run(99, &[(3, Down)]), [(10, 3, 4)]);
+    }
+
+    #[test]
+    fn the_time_before_a_failure_was_noticed_does_not_count() {
+        let mut cluster = Cluster::with_replicas(1);
+        cluster.member(3).health = Down;
+        cluster.spares.observe(&cluster.members, MINUTE);
+        assert_eq!(cluster.run(99, &[(3, Down)]), [(60, 3, 4)]);
     }
 
     #[test]
