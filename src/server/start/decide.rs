@@ -289,6 +289,10 @@ impl<'a> Starter<'a> {
                 return self.inspect_again();
             }
             Stage::StartOver => {
+                let is_alone = facts.answers.iter().all(|it| it.1.running().is_none());
+                if let Some(refused) = facts.refusal.as_ref().filter(|_| is_alone) {
+                    tracing::warn!(%refused, "no other pod is a running member yet; starting over");
+                }
                 facts.start_over();
                 Ok(())
             }
