@@ -54,6 +54,22 @@ pub struct Node {
     cleanups_over: watch::Sender<bool>,
 }
 
+fn replica_of(running: &Running, config: &Config, env: &Env) -> Replica {
+    Replica {
+        accounts: Accounts::new(),
+        pacing: Arc::default(),
+        identity: running.identity.clone(),
+        meters: Arc::default(),
+        quota_bytes: config.quota_bytes,
+        memory: running.memory.clone(),
+        consensus: running.consensus.clone(),
+        repairs: running.peers.donor().status.clone(),
+        clock: env.clock.clone(),
+        randomness: env.randomness.clone(),
+        restoration: parking_lot::Mutex::default(),
+    }
+}
+
 impl Node {
     /// What a backup of this member records beside the state.
     pub fn remarks(&self) -> Remarks {
@@ -74,19 +90,7 @@ impl Node {
     ) -> io::Result<Arc<Self>> {
         let (consensus, peers) = (&running.consensus, &running.peers);
         // Build the components that a request passes through, starting with the lowest layer.
-        let replica = Arc::new(Replica {
-            accounts: Accounts::new(),
-            pacing: Arc::default(),
-            identity: running.identity.clone(),
-            meters: Arc::default(),
-            quota_bytes: config.quota_bytes,
-            memory: running.memory.clone(),
-            consensus: consensus.clone(),
-            repairs: peers.donor().status.clone(),
-            clock: env.clock.clone(),
-            randomness: env.randomness.clone(),
-            restoration: parking_lot::Mutex::default(),
-        });
+        let replica = Arc::new(replica_of(running, config, env));
         let (links, meters) = (running.links.clone(), replica.meters.clone());
         let (barrier, rounds) = Barrier::new(consensus.clone(), links.clone(), meters);
         let (availability, recovery) = AvailabilityWatch::new(
