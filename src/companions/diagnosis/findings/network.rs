@@ -26,7 +26,9 @@ const DIRECTIONS_SHOWN: usize = 4;
 type Link<'a> = (&'a MemberState, &'a MemberState);
 
 fn links(cluster: Cluster<'_>, test: impl Fn(&MemberState, &MemberState) -> bool) -> Vec<Link<'_>> {
-    let up = cluster.having(|it| cluster.trouble(it) != Some(Trouble::Down));
+    // A replica that is out of sight may be down, and then nothing is wrong with its links.
+    let up = cluster
+        .having(|it| cluster.trouble(it) != Some(Trouble::Down) && !cluster.is_out_of_sight(it));
     let all = up
         .iter()
         .flat_map(|from| up.iter().map(move |to| (*from, *to)));
