@@ -98,6 +98,15 @@ fn replica_is_not_blamed_for_reports_that_no_leader_passes_on() {
 }
 
 #[test]
+fn replica_that_has_just_died_has_no_broken_link() {
+    let (mut frame, members) = cluster();
+    lose_replica(&mut frame, 4);
+    frame.member(4).silent = NOW - 1000;
+    let kinds = assessed(&mut frame, &members).2;
+    assert!(!kinds.contains("broken-link"), "{kinds}");
+}
+
+#[test]
 fn dead_voter_is_swapped_before_it_is_removed() {
     let (mut frame, mut members) = cluster();
     lose_replica(&mut frame, 5);
