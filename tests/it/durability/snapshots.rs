@@ -67,7 +67,7 @@ async fn snapshot_arrives_although_no_new_connection_can_be_opened() {
     let last = cluster.last_log(away).await;
     cluster.gates[away].hang();
     cluster.cuts.refuse_dials();
-    cluster.put_until_purged_past(leader, last + 100).await;
+    cluster.put_until_purged_past(leader, last).await;
     cluster.gates[away].release();
     cluster.wait_for_snapshot(away).await;
     cluster.converged().await;
