@@ -13,8 +13,6 @@ use std::ops::Range;
 
 /// The time that a swap can take once it is due.
 const SWAP: u64 = 1_000_000;
-/// The leader counts a voter's silence from its last check before the death.
-const CHECK_INTERVAL: u64 = 500_000;
 /// The longest that a spare must have been healthy, if no vote has moved before.
 const HEALTHY_MAX: u64 = 10_000_000;
 /// A spare must have been healthy this many times longer if it or the voter has lost a vote before. If both have, the
@@ -77,7 +75,7 @@ pub(super) fn check(recording: &Recording, voters: &Voters) -> Checked {
         };
         let took = done.saturating_sub(died);
         slowest = slowest.max(Some(took));
-        if took + SAMPLE_DELAY + CHECK_INTERVAL < run.replace_after {
+        if took + SAMPLE_DELAY < run.replace_after {
             violations.push(violation(
                 done,
                 format!("n{node} lost its vote only {} after it died", seconds(took)),
