@@ -124,13 +124,7 @@ impl Repair<'_> {
                 }
                 Ok(RepairOutcome::Repaired(donors)) => break self.note_repaired(damage, &donors),
                 Ok(RepairOutcome::NoBetterState) => {
-                    reached("repair-finds-no-copy");
-                    tracing::error!(
-                        damage,
-                        "this member cannot get an intact state, so it serves what it can still read"
-                    );
-                    self.journal.set_unrepaired(damage);
-                    self.progress.set_lacks_copy(true);
+                    self.note_no_copy(damage);
                     break sleep(CARRY_ON_PAUSE).await;
                 }
                 Ok(RepairOutcome::Removed(rejoin_at)) => {
@@ -255,6 +249,16 @@ impl Repair<'_> {
             );
         }
         taken.is_ok()
+    }
+
+    fn note_no_copy(&self, damage: &str) {
+        reached("repair-finds-no-copy");
+        tracing::error!(
+            damage,
+            "this member cannot get an intact state, so it serves what it can still read"
+        );
+        self.journal.set_unrepaired(damage);
+        self.progress.set_lacks_copy(true);
     }
 
     fn note_repaired(&mut self, damage: &str, donors: &[String]) {
