@@ -123,6 +123,8 @@ pub fn terms_rise(recording: &Recording) -> Finding {
     let mut violations = Vec::new();
     for sample in &recording.samples {
         if let Some(before) = last.insert(sample.node, sample)
+            // A replica that was removed for its silence joins again as a new member.
+            && sample.member == before.member
             && sample.term < before.term
             && !was_rolled_back(recording, before, sample)
         {
