@@ -109,9 +109,10 @@ pub fn decide(founders: &Founders<'_>) -> Verdict {
     }
     let missing = founders.missing();
     // Match on the text, because the library has no error type for a response that isn't HTTP/2 or gRPC.
-    let is_garbled =
-        missing.contains("frame with invalid size") || missing.contains("invalid compression flag");
-    let hint = match is_garbled {
+    let is_garbled = |why: &str| {
+        why.contains("frame with invalid size") || why.contains("invalid compression flag")
+    };
+    let hint = match is_garbled(&missing) {
         true => ". That is no member's response: a proxy between members must pass TCP through",
         false => "",
     };
