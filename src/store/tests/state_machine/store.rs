@@ -681,6 +681,23 @@ fn command_that_ends_a_token_keeps_its_format() {
 }
 
 #[test]
+fn changes_of_a_waiter_keep_their_format() {
+    use quorate_store::state_machine::command::{Host, WaiterChange, WaiterStep};
+    let sample = include_bytes!("../../../../tests/data/level-16/waiter.batch");
+    let (member, run, written) = (161, 7, 2);
+    let steps = [
+        WaiterStep::Wait(Host { member, run }),
+        WaiterStep::Win,
+        WaiterStep::Abandon,
+    ];
+    let commands = steps.map(|step| {
+        let key = "l/1".into();
+        Command::Waiter(WaiterChange { key, written, step })
+    });
+    assert_eq!(encode(&commands), sample[..]);
+}
+
+#[test]
 fn reason_for_a_removal_keeps_its_format_and_is_final() {
     let sample = include_bytes!("../../../../tests/data/level-16/lapsed.batch");
     let mark = |(node, has_lapsed)| Command::MarkLapsed { node, has_lapsed };
