@@ -44,7 +44,7 @@ Usage:
   quorate top                          show who is using the cluster, or which prefixes take its space
   quorate quota set|list|remove        limit the space of prefixes
   quorate endpoint status|health|hashkv
-  quorate member list|add|remove|update|promote
+  quorate member list|add|remove|update|promote|demote|swap
   quorate auth enable|disable|status
   quorate user add|delete|get|list|passwd|grant-role|revoke-role
   quorate role add|delete|get|list|grant-permission|revoke-permission
