@@ -83,6 +83,9 @@ pub struct About {
     /// When each simulated link that drops large packets lost its first one. Until then, nobody can notice the fault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub first_losses: Vec<u64>,
+    /// The longest that a healthy simulated link takes one way, in microseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub latency_max: Option<u64>,
     /// The members compact by themselves, and retain this much history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_compaction_ms: Option<u64>,

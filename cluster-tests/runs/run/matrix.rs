@@ -36,7 +36,7 @@ const COLUMNS: &[(&str, &[&str])] = &[
     ("compact", &["compaction", "undo"]),
     ("stale", &["serializable"]),
     ("durable", &["durability", "same-state", "end-state"]),
-    ("raft", &["raft"]),
+    ("raft", &["raft", "votes"]),
     ("alive", &["liveness"]),
     ("proved", &["coverage"]),
 ];

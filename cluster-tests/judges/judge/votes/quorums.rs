@@ -9,8 +9,8 @@ use crate::record::timeline::{Fact, Life, LinkChange, Note};
 use quorate_fault_injection::links::link_state::Cut;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The longest that an answer takes over a healthy simulated link, with a margin.
-const IN_FLIGHT: u64 = 80_000;
+/// How long a simulated leader can take to act on an answer that has arrived.
+const REACTION: u64 = 15_000;
 
 /// Whether nothing gets through from one member to the other.
 fn is_severed(links: Option<&LinkChange>, from: usize, to: usize) -> bool {
@@ -80,7 +80,8 @@ fn could_call_roll(recording: &Recording, voters: &Voters, entry: &Note, demoted
                 .chain([*time.start()]),
         )
     };
-    let (during, just_before) = (moments(ROLL_CALL), moments(IN_FLIGHT));
+    let in_flight = recording.about.latency_max.unwrap_or(0) + REACTION;
+    let (during, just_before) = (moments(ROLL_CALL), moments(in_flight));
     let links = |at: u64| recording.links.iter().rfind(|it| it.at <= at);
     // A leader that was paused can act on answers from before its pause.
     if (during.iter()).any(|at| life_at(recording, entry.node, *at) != Life::Up) {

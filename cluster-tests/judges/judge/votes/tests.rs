@@ -164,8 +164,8 @@ fn swap_needs_a_recent_answer_of_the_other_voter() {
             .extend(lives.map(|(at, life)| LifeChange { at, node: 2, life }));
         failed(&recording)
     };
-    assert_eq!(failed(20_000), "");
-    assert_eq!(failed(150_000), "votes-entries");
+    assert_eq!(failed(10_000), "");
+    assert_eq!(failed(50_000), "votes-entries");
 }
 
 #[test]
