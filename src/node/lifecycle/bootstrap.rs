@@ -103,7 +103,7 @@ impl FirstStart<'_> {
                 Verdict::Vote => return Ok(true),
                 Verdict::AskMost => return Ok(false),
                 Verdict::Propose(round, founders) => {
-                    self.pins.support(self.proposal(round, founders)).await?
+                    self.pins.support(self.proposal(round, founders)).await?;
                 }
                 Verdict::Support(attempt) => self.pins.support(attempt).await?,
                 Verdict::Join(attempt) => self.pins.join(attempt).await?,
