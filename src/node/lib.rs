@@ -93,7 +93,8 @@ pub use lifecycle::{
 };
 pub use membership::{
     LostVote, Member, Membership, MoveFailure, REPLICAS_MAX, Reconfiguration, ReconfigureError,
-    Reconfigurer, Refused, Rules, Tolerance, has_outdated_urls, proof, tolerance,
+    Reconfigurer, Refused, Rules, Tolerance, has_failed_recently, has_outdated_urls, proof,
+    tolerance,
 };
 pub use meters::NodeMeters;
 pub use prefix_quotas::{PrefixQuotas, QuotaError};

@@ -31,7 +31,7 @@ pub use api::{LostVote, Member, Membership, ReconfigureError};
 pub use move_leader::MoveFailure;
 pub use reconfigurer::Reconfigurer;
 pub use rules::{REPLICAS_MAX, Reconfiguration, Refused, Rules};
-pub use spares::{Tolerance, tolerance};
+pub use spares::{Tolerance, has_failed_recently, tolerance};
 
 pub(super) use admission::Admission;
 pub(super) use hand_over::{hand_over, hand_over_to_intact, successor};

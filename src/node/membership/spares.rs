@@ -37,6 +37,13 @@ pub fn tolerance(voters: usize, healthy_voters: usize, spares: usize) -> Option<
     })
 }
 
+/// Whether a member has lost its vote through a failure within the hour. No vote moves by itself between two such members.
+pub fn has_failed_recently(lost_vote: Option<LostVote>, now_ms: u64) -> bool {
+    // The loss has another member's time, which can be ahead of this one's.
+    let age = |it: LostVote| Duration::from_millis(now_ms.abs_diff(it.at_ms));
+    lost_vote.is_some_and(|it| it.is_automatic && age(it) < LOSS_REMEMBERED)
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Voter,
@@ -165,13 +172,7 @@ impl Spares {
     ///
     /// If both members have lost a vote within the hour, they are probably taking turns to fail, so the vote stays.
     pub(super) fn spare_for(&self, old: &Seen, members: &[Seen], now_ms: u64) -> Option<NodeId> {
-        // The loss has another leader's time, which can be ahead of this one's.
-        let is_recent =
-            |it: LostVote| Duration::from_millis(now_ms.abs_diff(it.at_ms)) < LOSS_REMEMBERED;
-        let has_failed = |it: &Seen| {
-            it.lost_vote
-                .is_some_and(|it| it.is_automatic && is_recent(it))
-        };
+        let has_failed = |it: &Seen| has_failed_recently(it.lost_vote, now_ms);
         let is_trusted = |new: &&Seen| match (has_failed(old), has_failed(new)) {
             (false, false) => self.record(new).fit >= self.probation(),
             (true, true) => false,

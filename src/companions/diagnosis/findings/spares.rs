@@ -7,7 +7,7 @@ use crate::settings;
 use crate::text::agreeing;
 use crate::verdict::{Finding, Kind, Severity};
 use quorate_base::types::HexId;
-use quorate_node::tolerance;
+use quorate_node::{has_failed_recently, tolerance};
 use quorate_store::mvcc::cluster::feature_level;
 
 pub(super) fn replicas(cluster: Cluster<'_>) -> Vec<&MemberState> {
@@ -26,6 +26,20 @@ pub(super) fn ready(cluster: Cluster<'_>) -> Vec<&MemberState> {
     ready
 }
 
+fn has_failed(cluster: Cluster<'_>, state: &MemberState) -> bool {
+    let member = cluster.members.iter().find(|it| it.id == state.id);
+    has_failed_recently(member.and_then(|it| it.lost_vote), cluster.frame.t)
+}
+
+/// How many votes the ready replicas take by themselves, whichever voters fail. A replica that has failed recently doesn't
+/// replace a voter that has, and it is such a voter itself once it has a vote.
+fn usable(cluster: Cluster<'_>) -> usize {
+    let ready = ready(cluster);
+    let trusted = ready.iter().filter(|it| !has_failed(cluster, it)).count();
+    let has_failed_voter = cluster.votes(|it| has_failed(cluster, it)) > 0;
+    trusted + usize::from(trusted < ready.len() && !has_failed_voter)
+}
+
 /// The leader's `--replace-after`. `None` if no vote can move by itself.
 pub(super) fn replace_after(cluster: Cluster<'_>) -> Option<String> {
     settings::replace_after(&condition(cluster.leader()?)?.settings)
@@ -41,7 +55,7 @@ pub(super) fn in_turn(cluster: Cluster<'_>) -> usize {
     if at_once + cluster.majority() != healthy || replace_after(cluster).is_none() {
         return at_once;
     }
-    let tolerance = tolerance(cluster.votes(|_| true), healthy, ready(cluster).len());
+    let tolerance = tolerance(cluster.votes(|_| true), healthy, usable(cluster));
     tolerance.map_or(at_once, |it| it.in_turn)
 }
 
@@ -96,9 +110,17 @@ pub(super) fn votes_of(cluster: Cluster<'_>, down: &[&MemberState]) -> Vec<Strin
 
 /// When a replica takes over from one of these members, which are down.
 pub(super) fn takeover(cluster: Cluster<'_>, down: &[&MemberState]) -> Option<String> {
-    down.iter().find(|it| it.evidence.votes)?;
-    ready(cluster).first()?;
+    let mut voters = down.iter().filter(|it| it.evidence.votes).peekable();
+    voters.peek()?;
+    let spares = ready(cluster);
+    spares.first()?;
     let after = replace_after(cluster)?;
+    if voters.chain(&spares).all(|it| has_failed(cluster, it)) {
+        return Some(
+            "No replica takes over by itself yet, because the voter and every ready replica have lost a vote within the hour. `quorate member swap` moves the vote at once."
+                .to_owned(),
+        );
+    }
     Some(format!(
         "A replica takes over from a voter that has been silent for --replace-after ({after})."
     ))

@@ -77,6 +77,33 @@ fn only_replicas_that_could_take_a_vote_add_to_the_tolerance() {
 }
 
 #[test]
+fn replica_is_no_spare_while_no_vote_would_move_to_it() {
+    let assessed_after = |failed: &[usize], minutes: u64, is_down: bool| {
+        let (mut frame, mut members) = cluster();
+        for &id in failed {
+            members[id - 1].lost_vote = Some(LostVote {
+                to: 2,
+                at_ms: NOW - minutes * 60_000,
+                is_automatic: true,
+            });
+        }
+        if is_down {
+            frame.lose(3, "");
+        }
+        assess(&mut frame, &members);
+        let mut findings = frame.verdict.findings.iter();
+        let is_barred = findings.any(|it| it.evidence.contains("No replica takes over"));
+        (frame.in_turn, is_barred)
+    };
+    assert_eq!(assessed_after(&[4], 1, false), (3, false));
+    assert_eq!(assessed_after(&[4, 5], 1, false), (2, false));
+    assert_eq!(assessed_after(&[3, 4], 1, false), (2, false));
+    assert_eq!(assessed_after(&[3, 4, 5], 1, false), (1, false));
+    assert_eq!(assessed_after(&[3, 4, 5], 1, true), (0, true));
+    assert_eq!(assessed_after(&[3, 4, 5], 60, true), (2, false));
+}
+
+#[test]
 fn replicas_make_no_quorum() {
     let (mut frame, members) = cluster();
     frame.leader = 0;
