@@ -122,7 +122,7 @@ impl Reconfigurer {
         if seen.at.map_or(0, |at| at.index) > *self.consensus.applied().borrow() {
             return Attempt::NotTaken;
         }
-        if let Err(refused) = self.check(&change, vetted) {
+        if let Err(refused) = self.check(&change, vetted, &cause) {
             return Attempt::Refused(refused);
         }
         if !skips_calls
@@ -197,9 +197,15 @@ impl Reconfigurer {
         }
     }
 
-    fn check(&self, change: &Reconfiguration, vetted: bool) -> Result<(), Refused> {
+    fn check(&self, change: &Reconfiguration, vetted: bool, cause: &Cause) -> Result<(), Refused> {
         change.check_level(self.consensus.store().load().level())?;
-        self.judge(|now| self.rules.check(change, now, vetted))
+        self.judge(|now| {
+            self.rules.check(change, now, vetted)?;
+            match (change.leaver(), cause) {
+                (Some(old), Cause::Successor(..)) => now.keeps_two_voters(old),
+                _ => Ok(()),
+            }
+        })
     }
 
     /// Asks the members that the change depends on. Fails with the change's outcome if too few answer.

@@ -103,13 +103,13 @@ pub enum Refused {
     TooManyReplicas,
     #[error("the member is not a voter, so it has no vote to give up")]
     NotVoter,
-    #[error("the only voter cannot give up its vote: promote a replica first")]
+    #[error("too few voters would remain: promote a replica first")]
     LastVoter,
     #[error("only a replica can take over a vote")]
     NotReplica,
     #[error("the replica cannot take a vote until it is healthy and has caught up")]
     ReplicaNotReady,
-    #[error("the last swap hasn't finished: wait for its new voter, or swap that member first")]
+    #[error("a new voter is still catching up: wait for it, or swap that member first")]
     SwapInProgress,
 }
 
@@ -250,8 +250,7 @@ impl Rules {
                 now.has_room_for_replica()
             }
             Reconfiguration::Demote { id } => {
-                now.can_lose_vote(*id)?;
-                now.has_room_for_replica()?;
+                now.may_demote(*id)?;
                 match self.is_strict {
                     true => now.may_remove(*id, vetted),
                     false => Ok(()),
@@ -360,13 +359,39 @@ impl Situation<'_> {
         }
     }
 
+    /// Fails if Raft would be down to one voter once `leaver` has lost its vote. A single disk would then acknowledge
+    /// writes, although clients see several voters.
+    pub(super) fn keeps_two_voters(&self, leaver: NodeId) -> Result<(), Refused> {
+        let in_raft = || {
+            self.voters()
+                .filter(|it| !self.added_voters.contains(&it.id))
+        };
+        if in_raft().count() > 2 || in_raft().all(|it| it.id != leaver) {
+            return Ok(());
+        }
+        match self.added_voters {
+            [] => Err(Refused::LastVoter),
+            _ => Err(Refused::SwapInProgress),
+        }
+    }
+
+    fn may_demote(&self, id: NodeId) -> Result<(), Refused> {
+        self.can_lose_vote(id)?;
+        // An operator may ask for a cluster with a single vote.
+        if self.voters().count() > 2 {
+            self.keeps_two_voters(id)?;
+        }
+        self.has_room_for_replica()
+    }
+
     /// The roll call checks the remaining voters.
     fn may_swap(&self, old: NodeId, new: NodeId, vetted: bool) -> Result<(), Refused> {
         self.can_lose_vote(old)?;
         if !self.member(new).ok_or(Refused::NotFound)?.is_replica {
             return Err(Refused::NotReplica);
         }
-        // Each unfinished swap leaves Raft a voter short. Several would let a single disk acknowledge writes.
+        self.keeps_two_voters(old)?;
+        // Each unfinished swap leaves Raft a voter short, so they run one at a time.
         let is_awaited = |id: &NodeId| awaits_swap(*id, self.members, self.added_voters);
         if !self.added_voters.contains(&old) && self.added_voters.iter().any(is_awaited) {
             return Err(Refused::SwapInProgress);
@@ -652,9 +677,9 @@ mod tests {
 
     #[test]
     fn swaps_run_one_at_a_time_and_always_call_the_roll() {
-        let mut all = members(3, 3);
-        all.extend([replica(4), replica(5)]);
-        all[3].lost_vote = Some(quorate_raft::LostVote {
+        let mut all = members(5, 5);
+        all.extend([replica(6), replica(7)]);
+        all[5].lost_vote = Some(quorate_raft::LostVote {
             to: 3,
             at_ms: 0,
             is_automatic: true,
@@ -668,7 +693,7 @@ mod tests {
             can_vote: &|_| true,
             added_voters: &[3],
         };
-        let swap = |old| Reconfiguration::Swap { old, new: 5 };
+        let swap = |old| Reconfiguration::Swap { old, new: 7 };
         assert_eq!(
             LOOSE.check(&swap(2), &halfway, false),
             Err(Refused::SwapInProgress)
@@ -678,6 +703,35 @@ mod tests {
             .roll_call(&swap(3), (1..=3).collect(), &halfway)
             .unwrap();
         assert_eq!((Vec::from_iter(call.asked), call.needed), (vec![1, 2], 2));
+    }
+
+    #[test]
+    fn no_vote_moves_if_one_disk_would_then_acknowledge_writes() {
+        // The outcomes of a swap, a replacement and a demotion of `old`.
+        let outcomes = |votes, added_voters: &[NodeId], old| {
+            let mut all = members(votes, votes);
+            all.push(replica(8));
+            let now = Situation {
+                members: &all,
+                me: 1,
+                connected_for: &|_| Some(HEALTHY_AFTER),
+                has_hung_disk: &|_| false,
+                is_ready: &|_| true,
+                can_vote: &|_| true,
+                added_voters,
+            };
+            [
+                LOOSE.check(&Reconfiguration::Swap { old, new: 8 }, &now, true),
+                now.keeps_two_voters(old),
+                LOOSE.check(&Reconfiguration::Demote { id: old }, &now, true),
+            ]
+        };
+        assert_eq!(outcomes(3, &[3], 2), [Err(Refused::SwapInProgress); 3]);
+        assert_eq!(outcomes(3, &[3], 3), [Ok(()); 3], "the newcomer can fail");
+        assert_eq!(outcomes(3, &[], 2), [Ok(()); 3]);
+        assert_eq!(outcomes(4, &[4], 2), [Ok(()); 3]);
+        let too_few = Err(Refused::LastVoter);
+        assert_eq!(outcomes(2, &[], 2), [too_few, too_few, Ok(())]);
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub fn tolerance(voters: usize, healthy_voters: usize, spares: usize) -> Option<
     })
 }
 
-/// Whether a member has lost its vote through a failure within the hour. No vote moves by itself between two such members.
+/// Whether a member has lost its vote through a failure within the hour. No swap begins by itself between two such members.
 pub fn has_failed_recently(lost_vote: Option<LostVote>, now_ms: u64) -> bool {
     // The loss has another member's time, which can be ahead of this one's.
     let age = |it: LostVote| Duration::from_millis(now_ms.abs_diff(it.at_ms));
@@ -170,12 +170,13 @@ impl Spares {
 
     /// The replica that should take the vote of `old`: preferably one that hasn't failed recently, and then the nearest.
     ///
-    /// If both members have lost a vote within the hour, they are probably taking turns to fail, so the vote stays.
+    /// If both members have lost a vote within the hour, they are probably taking turns to fail, so the vote stays. An
+    /// unfinished swap is exempt, because Raft is a voter short until it ends.
     pub(super) fn spare_for(&self, old: &Seen, members: &[Seen], now_ms: u64) -> Option<NodeId> {
         let has_failed = |it: &Seen| has_failed_recently(it.lost_vote, now_ms);
         let is_trusted = |new: &&Seen| match (has_failed(old), has_failed(new)) {
             (false, false) => self.record(new).fit >= self.probation(),
-            (true, true) => false,
+            (true, true) if old.role != Role::Chosen => false,
             _ => self.record(new).fit >= self.probation() * PROBATION_FACTOR,
         };
         let replicas = members
@@ -326,6 +327,15 @@ mod tests {
             cluster.member(4).role = Role::Chosen;
             assert_eq!(cluster.run(99, &[(3, old), (4, Down)]), [expected]);
         }
+    }
+
+    #[test]
+    fn an_unfinished_swap_goes_back_although_both_members_have_failed_recently() {
+        let mut cluster = Cluster::with_replicas(1);
+        assert_eq!(cluster.run(60, &[(3, Down)]), [(60, 3, 4)]);
+        assert_eq!(cluster.run(60, &[(4, Down)]), [(60, 4, 3)]);
+        cluster.member(3).role = Role::Chosen;
+        assert_eq!(cluster.run(99, &[(3, Down)]), [(30, 3, 4)]);
     }
 
     #[test]
