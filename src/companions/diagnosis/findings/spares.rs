@@ -174,13 +174,36 @@ pub(super) fn missing(cluster: Cluster<'_>) -> Option<Finding> {
         )
     };
     // With fewer than three voters, a failure leaves no quorum that could move a vote.
-    (replicas.iter().all(is_lost) && cluster.votes(|_| true) > 2).then(|| Finding {
+    if cluster.votes(|_| true) <= 2 {
+        return None;
+    }
+    let (lost, present): (Vec<&MemberState>, Vec<_>) = replicas.iter().copied().partition(is_lost);
+    let uncovered = cluster.having(|it| it.evidence.votes && has_failed(cluster, it));
+    let (evidence, next) = if present.is_empty() {
+        (
+            "A voter that fails won't be replaced.".to_owned(),
+            format!(
+                "Bring back {}, or start a new machine with --join.",
+                cluster.names(&lost)
+            ),
+        )
+    } else if !uncovered.is_empty() && present.iter().all(|it| has_failed(cluster, it)) {
+        (
+            format!(
+                "{} lost a vote within the hour, and won't replace {}, which did too.",
+                cluster.names(&present),
+                cluster.names(&uncovered)
+            ),
+            "Wait for the hour to end, or start a new machine with --join. `quorate member swap` moves a vote at once."
+                .to_owned(),
+        )
+    } else {
+        return None;
+    };
+    Some(Finding {
         headline: "No replica is ready to take a vote.".to_owned(),
-        evidence: "A voter that fails won't be replaced.".to_owned(),
-        next: format!(
-            "Bring back {}, or start a new machine with --join.",
-            cluster.names(&replicas)
-        ),
+        evidence,
+        next,
         ..cluster.finding(Kind::NoSpare, Severity::Warning, &replicas)
     })
 }

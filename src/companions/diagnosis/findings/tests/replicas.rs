@@ -104,6 +104,29 @@ fn replica_is_no_spare_while_no_vote_would_move_to_it() {
 }
 
 #[test]
+fn spare_is_missing_while_every_replica_is_barred_from_replacing_a_voter() {
+    let kinds = |failed: &[usize], minutes: u64, is_n5_down: bool| {
+        let (mut frame, mut members) = cluster();
+        for &id in failed {
+            members[id - 1].lost_vote = Some(LostVote {
+                to: 2,
+                at_ms: NOW - minutes * 60_000,
+                is_automatic: true,
+            });
+        }
+        if is_n5_down {
+            lose_replica(&mut frame, 5);
+        }
+        assessed(&mut frame, &members).2
+    };
+    assert_eq!(kinds(&[3, 4, 5], 1, false), "no-spare");
+    assert_eq!(kinds(&[3, 4], 1, true), "member-down no-spare");
+    assert_eq!(kinds(&[3, 4], 1, false), "");
+    assert_eq!(kinds(&[4, 5], 1, false), "");
+    assert_eq!(kinds(&[3, 4, 5], 60, false), "");
+}
+
+#[test]
 fn replicas_make_no_quorum() {
     let (mut frame, members) = cluster();
     frame.leader = 0;
