@@ -38,6 +38,12 @@ impl Discards {
     /// The number of entries that the previous report had, and this one lacks.
     pub(super) fn since_last(&mut self, report: &InspectResponse) -> u64 {
         let process = (report.incarnation, report.process, report.started_ms);
+        // A shared report can be older than one that was asked for. Discarded entries are always followed by a later term's,
+        // so a log that seems to end earlier proves nothing yet.
+        let end = |ends: &[Position]| ends.first().map(|it| (it.term, it.index));
+        if self.process == process && end(&report.term_ends) < end(&self.term_ends) {
+            return 0;
+        }
         let before = std::mem::replace(&mut self.term_ends, report.term_ends.clone());
         if std::mem::replace(&mut self.process, process) != process {
             return 0;
@@ -64,7 +70,9 @@ mod tests {
             })
         };
         assert_eq!(after(1, &[(2, 50), (1, 10)]), 0);
+        assert_eq!(after(1, &[(2, 39), (1, 10)]), 0, "an older report");
         assert_eq!(after(1, &[(3, 90), (2, 46), (1, 10)]), 4);
+        assert_eq!(after(1, &[(2, 50), (1, 10)]), 0, "an older report");
         assert_eq!(after(1, &[(3, 90), (2, 46), (1, 10)]), 0);
         assert_eq!(after(1, &[(4, 95), (2, 46)]), 44, "a whole term");
         assert_eq!(after(1, &[(6, 900)]), 0, "a snapshot");
