@@ -14,7 +14,8 @@ use tokio::time::sleep;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const WRITES: usize = 5;
-const OUTAGE_MS: u64 = 1500;
+/// The outage is ended early, once the lag has been read. A fixed length could end before that on a slow network.
+const OUTAGE_MS_MAX: u64 = 600_000;
 
 pub(super) fn check(
     world: &mut World,
@@ -30,7 +31,7 @@ pub(super) fn check(
         wait_serving(&mut cluster, &[node], TIMEOUT).await?;
         lag::catch_up(&network, &[node]).await?;
         let mut client = cluster.client(node, TIMEOUT)?;
-        bucket.heal_after(OUTAGE_MS);
+        bucket.heal_after(OUTAGE_MS_MAX);
         for number in 0..WRITES {
             client.put(format!("successor/{number}"), "new").await?;
         }
@@ -40,6 +41,7 @@ pub(super) fn check(
             lag::behind(&network, node).await? > 0.0,
             "it reports no lag although the bucket is away"
         );
+        bucket.heal_after(0);
         lag::catch_up(&network, &[node]).await?;
         Ok(state)
     };
