@@ -8,7 +8,7 @@
 //! |---|---|
 //! | members | 3 (70%), 5 (25%) or 7 |
 //! | replicas | one to three in one run in five, unless the faults are given; such a run often destroys machines, and has longer faults |
-//! | removals | in one of three runs with replicas, a replica is removed after 2 to 7 s of silence, and has to join again |
+//! | removals | in one of three runs with replicas, unless the faults are given, a replica is removed after 2 to 7 s of silence, and has to join again |
 //! | faults | about three from the catalogue; one run in three adds combinations, and every other one has traps at marks |
 //! | pace | usually each fault follows the recovery from the last; one run in ten lingers after its faults |
 //! | workloads | two to four, at 20 to 100 operations a second; about one run in four has `users`, which enables auth |
@@ -136,7 +136,9 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     // A run whose workloads were given explicitly is meant to test those, so it gets no quota client.
     setup.has_quota_client = wishes.workloads.is_empty() && streams.has(3, "quotas");
     setup.flags = flags(streams, &nemeses, &workloads);
-    if let Some(mut random) = replicas.and(streams.one_in(3, "remove-after")) {
+    if wishes.nemeses.is_empty()
+        && let Some(mut random) = replicas.and(streams.one_in(3, "remove-after"))
+    {
         let seconds = random.random_range(2..8);
         setup.flags.push(format!("--remove-after={seconds}s"));
     }

@@ -13,6 +13,9 @@
 //! A member that restores itself fills `member.restoring`, which has the same two sides, and renames it to `member`.
 //! Power cuts during such a restore aren't modeled.
 //!
+//! A removed member that joins again renames `member` to `member.removed.ID`. That rename is durable at once, and drops
+//! the real side, which is never read again.
+//!
 //! # Crashes
 //!
 //! Every boot has its own root, because RocksDB from an earlier boot may still be alive in the process and hold the
@@ -78,6 +81,7 @@ use syncs::{Watch, unseen};
 /// The directories that exist both in memory and on the real file system.
 const MEMBER: &str = "member";
 const RESTORING: &str = "member.restoring";
+const REMOVED: &str = "member.removed.";
 /// The free space that a healthy disk reports. It is more than any member needs.
 const AMPLE: u64 = 1 << 40;
 /// RocksDB's files differ by a few bytes between runs of one seed, so the space that they leave is rounded down to this.
@@ -346,6 +350,15 @@ impl Disk for SimDisk {
                 self.inner.memory.rename(&inner_from, &inner_to)?;
                 if inner_from == Path::new(RESTORING) && from.exists() {
                     fs::rename(from, to)?;
+                    self.shadow().sync_dir(self.root())?;
+                }
+                if inner_to.to_string_lossy().starts_with(REMOVED)
+                    && inner_from == Path::new(MEMBER)
+                {
+                    self.inner.memory.sync_dir(Path::new(""))?;
+                    fs::remove_dir_all(from)?;
+                    fs::create_dir(from)?;
+                    self.shadow().sync_dir(from)?;
                     self.shadow().sync_dir(self.root())?;
                 }
                 Ok(())
