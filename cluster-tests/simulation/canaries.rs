@@ -298,7 +298,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     replica_hunt("replica-confirms-read", &["isolate-leader"]).first_seed(2),
     replica_hunt("swap-in-one-entry", &["destroy-machine"]),
     // The swap must fall due while the other follower is paused.
-    replica_hunt("swap-skips-roll-call", &["kill-amid-pauses"]).first_seed(2),
+    replica_hunt("swap-skips-roll-call", &["kill-amid-pauses"]).first_seed(12),
 ];
 
 /// The command-line arguments of `canaries`.
