@@ -12,6 +12,7 @@ use quorate_base::env::private::Handover;
 use quorate_base::env::{Disk, DiskFile, Env, disk};
 use quorate_base::layout::Layout;
 use quorate_base::memory::Budget;
+use quorate_base::tls::KeptRevocations;
 use quorate_base::types::Revision;
 use quorate_etcd_files::{self as etcd, EtcdError, Export, HashKv, Imported};
 use quorate_store::backup::read::{self, BackupError, Sink, Verified};
@@ -78,14 +79,15 @@ pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<
 }
 
 /// Like [`restore`], but the function `bump` replaces the plan's bump. It is called with the backup's revision, once
-/// the backup and the data directory have proved usable.
+/// the backup and the data directory have proved usable. The member keeps `revoked` as well as the backup's revocations.
 pub fn restore_with_bump(
     plan: &Restore,
+    revoked: &KeptRevocations,
     bump: impl FnOnce(Revision) -> anyhow::Result<Revision>,
     env: &Env,
     report: Report<'_>,
 ) -> anyhow::Result<Restored> {
-    restore_as(plan, false, bump, env, report)
+    restore_as(plan, revoked, false, bump, env, report)
 }
 
 /// Like [`restore`], if neither a flag nor an archive chooses the revision. The cluster continues at the clock.
@@ -96,11 +98,13 @@ pub fn restore_to_the_clock(
 ) -> anyhow::Result<Restored> {
     let cluster = NewCluster::of(&InitialCluster::of(&plan.config))?;
     let bump = |revision| anyhow::Ok(first_revision(revision, &cluster, env) - revision);
-    restore_as(plan, has_several(&cluster), bump, env, report)
+    let revoked = KeptRevocations::default();
+    restore_as(plan, &revoked, has_several(&cluster), bump, env, report)
 }
 
 fn restore_as(
     plan: &Restore,
+    revoked: &KeptRevocations,
     is_provisional: bool,
     bump: impl FnOnce(Revision) -> anyhow::Result<Revision>,
     env: &Env,
@@ -110,7 +114,10 @@ fn restore_as(
     plan.check_auth(disk)?;
     let revision: Cell<Revision> = Cell::new(0);
     let read = |state: &Path| {
-        let filled = fill(disk, &plan.backup, !plan.skip_hash_check, state, report)?;
+        let mut filled = fill(disk, &plan.backup, !plan.skip_hash_check, state, report)?;
+        if let Some(text) = revoked.text() {
+            filled.revocations.add_text(text.as_bytes());
+        }
         revision.set(revision_of(state)?);
         anyhow::Ok(filled)
     };

@@ -22,6 +22,7 @@ use quorate_archive::{ArchiveLine, Bucket, Goal, choice};
 use quorate_base::config::{BucketUrl, Config};
 use quorate_base::env::{Env, private};
 use quorate_base::telemetry::time_text;
+use quorate_base::tls::KeptRevocations;
 use quorate_base::types::Revision;
 use quorate_directory::from_archive::{self, Reached, RestoreError};
 use quorate_directory::restore::{Made, make_with_bump};
@@ -181,6 +182,17 @@ impl RestoreFlags {
         let runtime = runtime()?;
         let bucket = self.access.open(url, env)?;
         runtime.block_on(asked.choose(&bucket, config, restored, env.clock.as_ref()))
+    }
+
+    /// The revocations in the archive at `url`, which can be newer than a snapshot's.
+    pub(super) fn revocations(
+        &self,
+        url: &BucketUrl,
+        env: &Env,
+    ) -> anyhow::Result<KeptRevocations> {
+        let runtime = runtime()?;
+        let bucket = self.access.open(url, env)?;
+        Ok(runtime.block_on(bucket.revocations())?)
     }
 
     /// Creates an initial member's data directory, and reports which moment was restored. It also returns warnings.

@@ -22,6 +22,7 @@ use quorate_base::config::{
     self, BucketUrl, Config, ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION, Start,
 };
 use quorate_base::env::{Env, private};
+use quorate_base::tls::KeptRevocations;
 use quorate_base::types::HexId;
 use quorate_directory::data_dir::is_etcds;
 use quorate_directory::from_etcd::EtcdDataDir;
@@ -386,14 +387,27 @@ fn restore_file(
         is_without_auth: options.without_auth,
     };
     let (archive, mut chosen) = (&options.archive, Chosen::default());
+    let (mut revoked, mut unread) = (KeptRevocations::default(), String::new());
     let made = if let Some(url) = &options.archive_url {
+        match archive.revocations(url, env) {
+            Ok(archived) => revoked = archived,
+            Err(error) => {
+                unread = format!("warning: cannot read the archive's revocations: {error:#}\n");
+            }
+        }
         let bump = |revision| {
             chosen = archive.revision_for_file(url, config, asked, revision, env)?;
             anyhow::Ok(chosen.bump)
         };
-        restore_with_bump(&plan, bump, env, report)?
+        restore_with_bump(&plan, &revoked, bump, env, report)?
     } else if asked.continue_at.is_some() {
-        restore_with_bump(&plan, |revision| asked.literal(revision), env, report)?
+        restore_with_bump(
+            &plan,
+            &revoked,
+            |revision| asked.literal(revision),
+            env,
+            report,
+        )?
     } else if as_etcd
         || asked.keeps_revisions
         || options.bump_revision.is_some()
@@ -409,6 +423,7 @@ fn restore_file(
     if !chosen.flag.is_empty() {
         made.what += &format!("restore the other members with:{}\n", chosen.flag);
     }
+    chosen.warnings += &unread;
     Ok((made, chosen.warnings))
 }
 

@@ -193,6 +193,9 @@ async fn archive_brings_revocations_that_are_newer_than_the_restored_data() {
         format!("cp plain machine/settings; quorate snapshot restore {url} --data-dir data"),
         format!("{archived}; echo QUORATE_ARCHIVE_AUTO_RESTORE=true >> machine/settings"),
         format!("{archived}; quorate snapshot restore earlier.db --data-dir data"),
+        format!(
+            "cp plain machine/settings; quorate snapshot restore earlier.db --archive {url} --data-dir data"
+        ),
     ] {
         site.stop();
         site.run(&format!(
