@@ -21,9 +21,13 @@ pub(super) fn hints(said: &str, doctor: &str, is_on_admin_socket: bool) -> Vec<S
         )
     } else if is("etcdserver: unhealthy cluster") || is("not enough started members") {
         format!(
-            "a member is down or has only just connected, so this change could cost the quorum. To replace a dead member, \
-             remove it before you add the new one. `{doctor}` shows which members are down."
+            "a member is down or connected less than five seconds ago, so this change could cost the quorum. Try again in \
+             a few seconds. `{doctor}` shows which members are down. If a dead member blocks `member add`, remove it before \
+             you add the new one."
         )
+    } else if is("unknown service quorate.v1.Members") {
+        "replicas need Quorate 0.3.0 or later on all members, and then `quorate upgrade finish`. etcd has no replicas."
+            .to_owned()
     } else if may_lack_quorum
         || is(" is unhealthy: ")
         || is("corrupt cluster")
@@ -53,6 +57,7 @@ mod tests {
                 "disarm the alarm",
             ),
             ("etcdserver: unhealthy cluster", "remove it before"),
+            ("etcdserver: unhealthy cluster", "Try again"),
         ] {
             let text = hints(said, "quorate doctor", false).concat();
             assert!(
@@ -61,6 +66,8 @@ mod tests {
             );
             assert!(!hints(said, "", true).concat().contains("admin.sock"));
         }
+        let too_old = hints("unknown service quorate.v1.Members", "", false).concat();
+        assert!(too_old.contains("`quorate upgrade finish`"), "{too_old}");
         assert!(hints("etcdserver: key not found", "", false).is_empty());
     }
 }

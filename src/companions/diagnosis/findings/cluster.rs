@@ -193,8 +193,19 @@ impl<'a> Cluster<'a> {
         is_silent && (self.leader().is_none() || self.since(state.silent) < SETTLED_MS)
     }
 
+    /// Whether this is a replica that was added, but has neither published its name nor sent a report.
+    fn has_never_answered(self, state: &MemberState) -> bool {
+        let is_unnamed = |it: &Member| it.id == state.id && it.name.is_empty();
+        let is_unheard = state.evidence.is_replica && condition(state).is_none() && !self.is_dev();
+        is_unheard && self.members.iter().any(is_unnamed)
+    }
+
     pub(super) fn trouble(self, state: &MemberState) -> Option<Trouble> {
         let leader = self.leader();
+        // A silent replica gets the benefit of the doubt only if it has answered before.
+        if leader.is_some() && self.has_never_answered(state) {
+            return Some(Trouble::Down);
+        }
         if self.is_out_of_sight(state) {
             return None;
         }

@@ -157,6 +157,19 @@ fn replica_that_has_just_died_has_no_broken_link() {
 }
 
 #[test]
+fn replica_that_has_never_answered_is_not_healthy() {
+    for silent_ms in [0, 5000] {
+        let (mut frame, mut members) = cluster();
+        members[4].name.clear();
+        frame.silence(5);
+        frame.member(5).silent = NOW - silent_ms;
+        assert_eq!(assessed(&mut frame, &members).2, "member-down");
+        let headline = &frame.verdict.headline;
+        assert!(headline.ends_with("added, but never joined."), "{headline}");
+    }
+}
+
+#[test]
 fn dead_voter_is_swapped_before_it_is_removed() {
     let (mut frame, mut members) = cluster();
     lose_replica(&mut frame, 5);
