@@ -243,7 +243,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     },
     // A leader that is partitioned still appends to its log for a moment.
     archive_hunt("archive-uncommitted", &["isolate-leader"]).first_seed(7),
-    archive_hunt("archive-skips-at-takeover", &["kill-leader"]).first_seed(5),
+    archive_hunt("archive-skips-at-takeover", &["kill-leader"]).first_seed(6),
     // This bug appears in the cluster that is restored after the run.
     archive_hunt("archive-line-reused", &["kill-one"]),
     life_story_hunt("archive-stop-skips-rest"),
@@ -258,7 +258,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register],
         &["closed-port-leader"],
     )
-    .first_seed(49),
+    .first_seed(54),
     light_hunt(
         "stale-after-relay",
         &[Workload::Serializable, Workload::Register],
@@ -267,14 +267,14 @@ pub(crate) const HUNTS: &[Hunt] = &[
     .first_seed(12),
     repair_hunt("repair-forgets-vote").first_seed(7),
     repair_hunt("repair-ends-early").first_seed(12),
-    repair_hunt("repair-never-resumes").first_seed(1),
+    repair_hunt("repair-never-resumes").first_seed(11),
     simulated_hunt("held-call-never-released", &["isolate-follower"]),
     light_hunt(
         "stays-cut-off",
         &[Workload::Register],
         &["isolate-follower"],
     ),
-    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(201),
+    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(214),
     // Only some seeds ask `doctor`.
     simulated_hunt("doctor-counts-everyone", &["kill-one"]).first_seed(16),
     light_hunt("cleanup-hits-retry", &[Workload::Lock], &["pause-leader"]),
