@@ -62,6 +62,8 @@ pub fn simulate(seed: u64, root: &Path, set_clock: fn(u64)) -> Result<()> {
     world.fabric().set_links(&links);
     world.run(commit_at_leader(vec![1, 2]))??;
     world.fabric().set_links(&LinkStates::clear());
+    // Either member can have won the election, and each leader counts the wait from its own start.
+    world.run(comes_to_lead(SECOND_CHOICE, 15))??;
     world.run(comes_to_lead(PREFERRED, 45))??;
     world.check_exits()?;
     world.check_panics()
