@@ -287,7 +287,12 @@ async fn metrics_reflect_requests() {
     assert!(after.value("process_resident_memory_bytes") > 1e6);
     assert_eq!(after.value("etcd_server_has_leader"), 1.0);
     assert_eq!(after.value("etcd_server_is_leader"), 1.0);
-    assert_eq!(after.value("etcd_server_proposals_pending"), 0.0);
+    // A new cluster makes proposals of its own.
+    eventually("no proposal to be pending", async || {
+        let page = page(&cluster, leader).await;
+        (page.value("etcd_server_proposals_pending") == 0.0).then_some(())
+    })
+    .await;
     let version = [("server_version", "3.7.5")];
     assert_eq!(after.sum("etcd_server_version", &version), Some(1.0));
     let follower = (leader + 1) % 3;
