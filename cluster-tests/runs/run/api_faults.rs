@@ -405,7 +405,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Destroys a machine. Clients forget it, but no member is told.
+    /// Destroys a machine. Clients stop calling it, but it stays in the member list.
     pub(super) async fn destroy(
         &self,
         node: usize,

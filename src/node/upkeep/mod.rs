@@ -10,7 +10,7 @@
 //! | [`undo_retention`] | the leader decides how much history is retained for undo |
 //! | [`undo_space`] | the leader drops some of it when space is short |
 //! | [`disk_check`] | measures the disk and the files on it |
-//! | [`disk_space`] | a member goes on standby, or raises an alarm, before its disk is full |
+//! | [`disk_space`] | a member that is low on disk space enters standby, or raises an alarm |
 //! | [`disk_alarm`] | the member remembers that alarm, so that it can clear it again |
 //! | [`corrupt_check`] | the leader compares the members' data |
 //! | [`lost_waiters`] | the waiters of a member that is gone leave their lock queues |
