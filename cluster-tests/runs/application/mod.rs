@@ -10,6 +10,7 @@
 //! | `tap` | the program's endpoints, and the faults of its links |
 //! | `frames` `grpc` `gateway` | read what passes a tap: HTTP/2's frames, the calls in them, and JSON over HTTP/1 |
 //! | `traffic` | what the program sent and received, as data |
+//! | `transcript` | each copy's decoded calls, and the faults that hit it |
 //! | `truth` | the events and the ends of leases, as the members report them |
 //! | `gaps` `hints` | compare the two; find the usual mistakes |
 //! | `outcome` | whether the run passed, failed or proves too little |
@@ -26,6 +27,7 @@ mod tap;
 #[cfg(test)]
 mod tests;
 mod traffic;
+mod transcript;
 mod truth;
 mod view;
 

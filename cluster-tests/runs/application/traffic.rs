@@ -1,5 +1,6 @@
 //! What the program sent and received. Times are microseconds since the run began.
 
+use super::transcript::Transcript;
 use bytes::Bytes;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ pub(super) struct Traffic {
     pub(super) leases: BTreeMap<i64, Lease>,
     /// What the program did that can mislead the judges, such as "compacted the history".
     pub(super) disturbance: Option<&'static str>,
+    pub(super) transcript: Transcript,
 }
 
 /// A unary call, a lease's renewal, or the failure of a stream.
@@ -28,6 +30,8 @@ pub(super) struct Traffic {
 pub(super) struct Call {
     /// Such as `Put`.
     pub(super) method: String,
+    /// Counts from 1.
+    pub(super) copy: usize,
     pub(super) node: usize,
     pub(super) sent: u64,
     pub(super) ended: u64,
