@@ -1,6 +1,9 @@
 //! The generated wire types: the etcd API, gRPC's health service and the peer protocol.
 //!
 //! They are a crate so that clients can use them without compiling RocksDB. The product exports them as `quorate::proto`.
+//!
+//! `proto/generated/` is committed, so that users need no protoc. `tools/tidy/build.rs` makes it. After changing a `.proto` file, run
+//! `UPDATE_GOLDENFILES=1 cargo test -p quorate-tidy`.
 #![allow(
     clippy::all,
     clippy::pedantic,
@@ -12,10 +15,10 @@
 )]
 
 /// The client API as an encoded `FileDescriptorSet`, for reflection.
-pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub static DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
 pub mod mvccpb {
-    tonic::include_proto!("mvccpb");
+    include!("generated/mvccpb.rs");
 
     impl KeyValue {
         pub fn key_str(&self) -> Result<&str, std::str::Utf8Error> {
@@ -29,29 +32,29 @@ pub mod mvccpb {
 }
 
 pub mod authpb {
-    tonic::include_proto!("authpb");
+    include!("generated/authpb.rs");
 }
 
 pub mod etcdserverpb {
-    tonic::include_proto!("etcdserverpb");
+    include!("generated/etcdserverpb.rs");
 }
 
 pub mod v3lockpb {
-    tonic::include_proto!("v3lockpb");
+    include!("generated/v3lockpb.rs");
 }
 
 pub mod v3electionpb {
-    tonic::include_proto!("v3electionpb");
+    include!("generated/v3electionpb.rs");
 }
 
 /// `grpc.health.v1`.
 pub mod health {
-    tonic::include_proto!("grpc.health.v1");
+    include!("generated/grpc.health.v1.rs");
 }
 
 /// `quorate.adoption.v1`: fills a cluster with another cluster's data.
 pub mod adoption {
-    tonic::include_proto!("quorate.adoption.v1");
+    include!("generated/quorate.adoption.v1.rs");
 }
 
 /// `quorate.v1`: the services that Quorate adds to etcd's.
@@ -61,11 +64,11 @@ pub mod quorate {
     /// Two modules deep, like the package `quorate.v1`, because the generated code refers to another package's messages
     /// through `super::super`.
     mod v1 {
-        tonic::include_proto!("quorate.v1");
+        include!("generated/quorate.v1.rs");
     }
 }
 
 /// `quorate.peer.v1`: member to member.
 pub mod peer {
-    tonic::include_proto!("quorate.peer.v1");
+    include!("generated/quorate.peer.v1.rs");
 }

@@ -52,13 +52,11 @@ need_python() {
     python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' || die "the tests in Python need version 3.15"
 }
 
-# What the build needs: a C++ compiler and libclang for RocksDB, make for a release's jemalloc, protoc for the wire types.
+# What the build needs: a C++ compiler and libclang for RocksDB, and make for a release's jemalloc.
 setup_compilers() {
     command -v cargo > /dev/null || die "no cargo on the PATH; Rust comes from https://rustup.rs"
     local missing=()
     { command -v c++ && command -v make; } > /dev/null || missing+=(build-essential)
-    # The well-known types are in the second, which the first only recommends.
-    command -v protoc > /dev/null || missing+=(protobuf-compiler libprotobuf-dev)
     has_libclang || missing+=(libclang-dev)
     install_packages "${missing[@]}"
 }

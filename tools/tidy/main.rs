@@ -9,6 +9,7 @@ mod commands;
 mod cycles;
 mod docs;
 mod error_texts;
+mod generated;
 mod layers;
 mod levels;
 mod manual;

@@ -1,4 +1,4 @@
-//! Generates the Rust types of the wire messages.
+//! Generates the Rust types of the wire messages. `generated.rs` compares them with the copy in `proto/generated/`.
 //!
 //! Every `bytes` field is a `bytes::Bytes`, so a value travels from the socket to the log without a copy.
 //!
@@ -8,6 +8,9 @@
 use std::env;
 use std::io::Result;
 use std::path::PathBuf;
+use std::process::Command;
+
+const PROTO: &str = "../../proto";
 
 /// The client protocols.
 const CLIENT_PROTOS: &[&str] = &[
@@ -26,12 +29,26 @@ const PEER_PROTOS: &[&str] = &["peer.proto"];
 
 fn main() -> Result<()> {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
+    env::set_current_dir(PROTO)?;
+    println!("cargo::rerun-if-changed={PROTO}");
     tonic_prost_build::configure()
+        .emit_rerun_if_changed(false)
         .build_server(false)
         .bytes(".")
-        .file_descriptor_set_path(out.join("descriptors.bin"))
         .compile_protos(CLIENT_PROTOS, &["."])?;
     tonic_prost_build::configure()
+        .emit_rerun_if_changed(false)
         .bytes(".")
-        .compile_protos(PEER_PROTOS, &["."])
+        .compile_protos(PEER_PROTOS, &["."])?;
+    // prost would keep the comments and their positions, which no member reads, and which depend on protoc's version.
+    let mut protoc = Command::new("protoc");
+    protoc
+        .arg("--descriptor_set_out")
+        .arg(out.join("descriptors.bin"));
+    let status = protoc
+        .arg("--include_imports")
+        .args(CLIENT_PROTOS)
+        .status()?;
+    assert!(status.success(), "protoc has failed");
+    Ok(())
 }
