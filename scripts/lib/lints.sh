@@ -29,9 +29,11 @@ dependencies() {
 lint_dependencies() {
     local client all own crate different
     client="$(dependencies --package quorate-client --edges normal,build)"
-    if grep -E 'rocksdb|openraft' <<< "$client"; then
-        die "quorate-client must build without RocksDB and openraft"
+    if grep -E 'rocksdb|openraft|prost-build' <<< "$client"; then
+        die "quorate-client must build without RocksDB, openraft and protoc"
     fi
+    # Three more are our own.
+    [ "$(cut -d ' ' -f 1,2 <<< "$client" | uniq | wc -l)" -le 127 ] || die "quorate-client must bring at most 130 crates"
     all="$(cargo tree --locked --package quorate --edges normal,build --prefix none --format '{lib} {f}')"
     if grep -E '[ ,](test-util|in-memory|canaries)\b' <<< "$all"; then
         die "the program must not have features that are meant for tests"

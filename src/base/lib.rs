@@ -1,5 +1,7 @@
 //! The foundation for all other crates. It needs neither RocksDB nor openraft.
 //!
+//! Without the feature `member`, it has only what the client needs, and so brings no flags, logs or buckets.
+//!
 //! | module | what |
 //! |---|---|
 //! | [`types`] | revisions, keys, member IDs and other shared types |
@@ -24,21 +26,29 @@
 
 pub mod canary;
 pub mod commit;
+#[cfg(feature = "member")]
 pub mod config;
+#[cfg(feature = "member")]
 pub mod connections;
+#[cfg(feature = "member")]
 pub mod disk_space;
 pub mod env;
 pub mod escape;
+#[cfg(feature = "member")]
 pub mod fair_lock;
+#[cfg(feature = "member")]
 pub mod fair_queue;
 pub mod json_error;
 pub mod knob;
 pub mod layout;
 pub mod lock_claim;
 pub mod mark;
+#[cfg(feature = "member")]
 pub mod memory;
 pub mod sha256;
+#[cfg(feature = "member")]
 pub mod shell;
+#[cfg(feature = "member")]
 pub mod telemetry;
 pub mod tls;
 pub mod types;

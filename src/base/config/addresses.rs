@@ -3,8 +3,9 @@
 use super::error::ConfigError;
 use super::given::Given;
 use super::joining::is_joining;
-use super::tls::{Listening, TlsSettings};
+use super::tls::Listening;
 use super::urls::{self, CheckedUrl};
+use crate::tls::TlsSettings;
 use std::collections::BTreeMap;
 
 const CLIENT_URL: &str = "http://localhost:2379";

@@ -2,8 +2,8 @@
 
 use super::error::ConfigError;
 use super::given::Given;
-use super::tls::CertificateFiles;
 use super::urls::parts;
+use crate::tls::CertificateFiles;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;

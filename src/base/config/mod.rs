@@ -47,6 +47,7 @@ mod unknown_variables;
 mod urls;
 
 pub use crate::env::log_file::LogRotation;
+pub use crate::tls::{Allowed, CertificateFiles, TlsProtocol, TlsSettings, TlsVersions};
 pub use addresses::PEER_URL;
 pub use archive::{Archive, ArchiveSettings, BucketKind, BucketUrl};
 pub use auth_token::{AuthToken, SignedTokens};
@@ -70,7 +71,6 @@ pub use joining::AllowJoin;
 pub use logging::{LogFormat, LogOutput};
 #[doc(hidden)]
 pub use settings_file::{variable_of_field, variables_of_file};
-pub use tls::{Allowed, CertificateFiles, TlsProtocol, TlsSettings, TlsVersions};
 #[doc(hidden)]
 pub use units::parse_size;
 pub use urls::{check_peer_urls, has_possible_host};

@@ -7,7 +7,6 @@
 pub use super::disk_errors::{is_damage, is_full, names_damage, names_full};
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// The least disk space that a member keeps in reserve: an eighth of the space that it can use, between 32 and 256 MiB.
@@ -131,8 +130,9 @@ pub trait DiskFile: Send + Sync {
 }
 
 /// A directory under `TMPDIR` that only this user can read. It is removed when the value is dropped.
+#[cfg(feature = "member")]
 pub fn private_temporary_dir() -> io::Result<tempfile::TempDir> {
-    let private = std::fs::Permissions::from_mode(0o700);
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     let mut builder = tempfile::Builder::new();
     builder.prefix("quorate-").permissions(private).tempdir()
 }

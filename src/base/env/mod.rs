@@ -52,6 +52,7 @@ pub mod disk_memory;
 pub mod disk_quota;
 pub mod disk_real;
 pub mod local_members;
+#[cfg(feature = "member")]
 pub mod log_file;
 mod lost_file;
 pub mod mirrored_file;
@@ -99,6 +100,7 @@ pub struct Env {
     pub randomness: Arc<dyn Randomness>,
     pub threads: Arc<dyn Threads>,
     /// If set, this object store is used instead of the bucket that `--archive` names.
+    #[cfg(feature = "member")]
     pub bucket: Option<Arc<dyn object_store::ObjectStore>>,
 }
 
@@ -111,6 +113,7 @@ impl Env {
             clock: Arc::new(clock::SystemClock),
             randomness: Arc::new(clock::SystemRandomness),
             threads: Arc::new(threads::RealThreads),
+            #[cfg(feature = "member")]
             bucket: None,
         }
     }

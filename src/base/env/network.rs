@@ -403,12 +403,14 @@ impl AsyncWrite for Stream {
     }
 }
 
+#[cfg(feature = "member")]
 impl hyper_util::client::legacy::connect::Connection for Stream {
     fn connected(&self) -> hyper_util::client::legacy::connect::Connected {
         hyper_util::client::legacy::connect::Connected::new()
     }
 }
 
+#[cfg(feature = "member")]
 impl tonic::transport::server::Connected for Stream {
     /// The connection's byte counters. A service can assign them to a peer once it has identified the caller.
     type ConnectInfo = Option<Arc<ConnectionTraffic>>;

@@ -180,6 +180,7 @@ fn with_port(mut found: Vec<IpAddr>, port: u16) -> Vec<SocketAddr> {
 }
 
 /// A blocking [`resolve`], for checking flags. It uses its own thread because runtimes can't nest.
+#[cfg(feature = "member")]
 pub(crate) fn resolve_now(address: &str) -> io::Result<Vec<SocketAddr>> {
     let address = address.to_owned();
     let lookup = std::thread::Builder::new().spawn(move || {

@@ -3,7 +3,7 @@
 
 use super::client::host_of;
 use super::files::Files;
-use crate::config::CertificateFiles;
+use super::settings::CertificateFiles;
 use crate::env::network::without_security;
 use crate::env::{Env, disk};
 use anyhow::Context;

@@ -2,7 +2,7 @@
 
 use super::certificate::Certificate;
 use super::pem;
-use crate::config::CertificateFiles;
+use super::settings::CertificateFiles;
 use crate::env::settings_file::FollowedFile;
 use anyhow::{Context, bail, ensure};
 use rustls::pki_types::pem::PemObject;

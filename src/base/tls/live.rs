@@ -2,7 +2,6 @@
 
 use super::failure::NOT_VALID_YET;
 use super::files::{Expiries, Files};
-use crate::telemetry::time_text;
 use anyhow::Context;
 use arc_swap::ArcSwapOption;
 use futures_util::task::AtomicWaker;
@@ -10,6 +9,8 @@ use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+use x509_cert::der::DateTime;
 
 type Make<T> = dyn Fn(&Files) -> anyhow::Result<T> + Send + Sync;
 
@@ -124,13 +125,10 @@ impl<T> Live<T> {
             }
         }
         let (file, seconds) = followed.files.valid_from.get_mut().clone()?;
-        let from_ms = seconds.saturating_mul(1000);
-        (unix_ms < from_ms).then(|| {
-            format!(
-                "{}: {NOT_VALID_YET} ({})",
-                file.display(),
-                time_text(from_ms)
-            )
+        (unix_ms / 1000 < seconds).then(|| {
+            let from = DateTime::from_unix_duration(Duration::from_secs(seconds));
+            let from = from.unwrap_or(DateTime::INFINITY);
+            format!("{}: {NOT_VALID_YET} ({from})", file.display())
         })
     }
 

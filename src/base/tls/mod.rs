@@ -6,6 +6,7 @@
 //!
 //! | file | what |
 //! |---|---|
+//! | [`settings`] | which certificates an end presents and accepts |
 //! | [`client`] [`server`] [`listener`] | the client and server sides |
 //! | [`handshake`] [`hello`] [`session`] | the handshake, and encryption afterward |
 //! | [`trust`] | the one function that decides whom we trust |
@@ -22,6 +23,7 @@
 mod admission;
 mod admitted;
 mod authorities;
+#[cfg(feature = "member")]
 mod automatic;
 mod caller_address;
 mod certificate;
@@ -45,10 +47,12 @@ mod record;
 mod revocation;
 mod server;
 mod session;
+mod settings;
 mod trust;
 mod verifiers;
 
 pub use admitted::Usage;
+#[cfg(feature = "member")]
 pub use automatic::OwnCertificate;
 pub use client::{ClientTls, ClientTlsSettings};
 pub use credentials::Reliance;
@@ -62,4 +66,5 @@ pub use live_trust::{LiveTrust, read_revocations};
 pub use record::RevocationRecord;
 pub use revocation::{ListDigest, Revocations};
 pub use server::{Caller, Callers, ServerTls};
+pub use settings::{Allowed, CertificateFiles, TlsProtocol, TlsSettings, TlsVersions};
 pub use trust::Succession;

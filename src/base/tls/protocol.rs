@@ -2,7 +2,7 @@
 
 use super::certificate::Certificate;
 use super::files::Files;
-use crate::config::{CertificateFiles, TlsProtocol, TlsVersions};
+use super::settings::{CertificateFiles, TlsProtocol, TlsVersions};
 use anyhow::{Context, bail, ensure};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::sign::CertifiedKey;

@@ -248,7 +248,7 @@ impl Write for Blocking<'_, '_, '_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::TlsProtocol;
+    use crate::tls::TlsProtocol;
     use crate::tls::protocol;
     use rustls::pki_types::PrivateKeyDer;
     use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection};

@@ -1,8 +1,8 @@
 //! Connects [`Trust`] to rustls, and checks what only a handshake has: the other end's name and signature.
 
 use super::certificate::{Certificate, PublicKey, Purpose, content_of};
+use super::settings::Allowed;
 use super::trust::Trust;
-use crate::config::Allowed;
 use anyhow::Context;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
