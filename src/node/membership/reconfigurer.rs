@@ -122,8 +122,8 @@ impl Reconfigurer {
         if seen.at.map_or(0, |at| at.index) > *self.consensus.applied().borrow() {
             return Attempt::NotTaken;
         }
-        if let Err(refused) = self.check(&change, vetted, &cause) {
-            return Attempt::Refused(refused);
+        if let Err(attempt) = self.check(&change, vetted, &cause) {
+            return attempt;
         }
         if !skips_calls
             && let called = timeout_at(deadline, self.call_roll(&change, &seen.membership)).await
@@ -197,14 +197,24 @@ impl Reconfigurer {
         }
     }
 
-    fn check(&self, change: &Reconfiguration, vetted: bool, cause: &Cause) -> Result<(), Refused> {
-        change.check_level(self.consensus.store().load().level())?;
-        self.judge(|now| {
-            self.rules.check(change, now, vetted)?;
-            match (change.leaver(), cause) {
-                (Some(old), Cause::Successor(..)) => now.keeps_two_voters(old),
-                _ => Ok(()),
+    fn check(&self, change: &Reconfiguration, vetted: bool, cause: &Cause) -> Result<(), Attempt> {
+        let check = |now: &Situation<'_>| {
+            change.check_level(self.consensus.store().load().level())?;
+            if let (Some(old), Cause::Successor(..)) = (change.leaver(), cause) {
+                now.keeps_two_voters(old)?;
             }
+            self.rules.check(change, now, vetted)
+        };
+        let Err(refused) = self.judge(check) else {
+            return Ok(());
+        };
+        // Tools remove the old member as soon as the new one serves, which can be just before its promotion.
+        let status = self.consensus.status();
+        let mut added = status.added_voters();
+        let is_early = added.any(|it| self.is_ready_to_vote(&status, it));
+        Err(match is_early && change.leaver().is_some() {
+            true => Attempt::NotTaken,
+            false => Attempt::Refused(refused),
         })
     }
 

@@ -216,8 +216,8 @@ impl Rules {
                     now.may_remove(*id, vetted)?;
                 }
                 let member = now.member(*id).ok_or(Refused::NotFound)?;
-                // The last voter can never be removed, regardless of the flags.
-                if !member.is_learner && now.voters().count() == 1 {
+                // No flag turns this off. Removals keep to etcd's errors, which its clients know.
+                if !member.is_learner && now.can_spare_vote(*id).is_err() {
                     return Err(Refused::NotEnoughStarted);
                 }
                 Ok(())
@@ -250,7 +250,8 @@ impl Rules {
                 now.has_room_for_replica()
             }
             Reconfiguration::Demote { id } => {
-                now.may_demote(*id)?;
+                now.can_spare_vote(*id)?;
+                now.has_room_for_replica()?;
                 match self.is_strict {
                     true => now.may_remove(*id, vetted),
                     false => Ok(()),
@@ -375,13 +376,14 @@ impl Situation<'_> {
         }
     }
 
-    fn may_demote(&self, id: NodeId) -> Result<(), Refused> {
+    /// Whether the cluster can have one vote less, that of `id`.
+    fn can_spare_vote(&self, id: NodeId) -> Result<(), Refused> {
         self.can_lose_vote(id)?;
         // An operator may ask for a cluster with a single vote.
-        if self.voters().count() > 2 {
-            self.keeps_two_voters(id)?;
+        match self.voters().count() {
+            ..=2 => Ok(()),
+            _ => self.keeps_two_voters(id),
         }
-        self.has_room_for_replica()
     }
 
     /// The roll call checks the remaining voters.
@@ -732,6 +734,32 @@ mod tests {
         assert_eq!(outcomes(4, &[4], 2), [Ok(()); 3]);
         let too_few = Err(Refused::LastVoter);
         assert_eq!(outcomes(2, &[], 2), [too_few, too_few, Ok(())]);
+    }
+
+    #[test]
+    fn removal_waits_for_a_newcomer_if_one_disk_would_then_acknowledge_writes() {
+        for rules in [STRICT, LOOSE] {
+            let removal = |votes, added_voters: &[NodeId], id| {
+                let now = Situation {
+                    members: &members(votes, votes),
+                    me: 1,
+                    connected_for: &|_| Some(HEALTHY_AFTER),
+                    has_hung_disk: &|_| false,
+                    is_ready: &|_| true,
+                    can_vote: &|_| true,
+                    added_voters,
+                };
+                rules.check(&remove(id), &now, false)
+            };
+            let refused = Err(Refused::NotEnoughStarted);
+            assert_eq!(removal(3, &[3], 2), refused);
+            assert_eq!(removal(4, &[3, 4], 2), refused);
+            assert_eq!(removal(2, &[2], 1), refused);
+            assert_eq!(removal(3, &[3], 3), Ok(()), "the newcomer can go");
+            assert_eq!(removal(2, &[2], 2), Ok(()));
+            assert_eq!(removal(4, &[4], 2), Ok(()));
+            assert_eq!(removal(2, &[], 2), Ok(()));
+        }
     }
 
     #[test]

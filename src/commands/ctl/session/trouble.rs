@@ -21,7 +21,7 @@ pub(super) fn hints(said: &str, doctor: &str, is_on_admin_socket: bool) -> Vec<S
         )
     } else if is("etcdserver: unhealthy cluster") || is("not enough started members") {
         format!(
-            "a member is down or connected less than five seconds ago, so this change could cost the quorum. Try again in \
+            "a member is down, is still catching up, or connected less than five seconds ago, so this change could cost the quorum. Try again in \
              a few seconds. `{doctor}` shows which members are down. If a dead member blocks `member add`, remove it before \
              you add the new one."
         )
