@@ -113,7 +113,7 @@ impl Repair<'_> {
             let is_waiting = matches!(outcome, Ok(RepairOutcome::Waiting(_)));
             if have_peers_failed
                 && self
-                    .try_archive(&mut mender, is_waiting, &mut about_archive)
+                    .try_archive(&mut mender, port, is_waiting, &mut about_archive)
                     .await
             {
                 continue;
@@ -148,6 +148,7 @@ impl Repair<'_> {
                 }
                 Err(error) => {
                     reached("repair-attempt-failed");
+                    port.service.donor().status.lock().progress = 0;
                     self.show(
                         port,
                         damage,
@@ -221,6 +222,7 @@ impl Repair<'_> {
     async fn try_archive(
         &self,
         mender: &mut Mender,
+        port: &Listening,
         is_waiting: bool,
         obstacle: &mut String,
     ) -> bool {
@@ -237,12 +239,22 @@ impl Repair<'_> {
             () = Box::pin(mender.until_peers_can_help()), if is_waiting => return true,
         };
         if taken.is_ok() {
-            taken = Box::pin(mender.take_archived_state(archive)).await;
+            // The download shows how far it has got in the stage's text.
+            let (status, mut stage) = (&port.service.donor().status, self.progress.follow());
+            let mut download = Box::pin(mender.take_archived_state(archive));
+            taken = loop {
+                tokio::select! {
+                    biased;
+                    done = &mut download => break done,
+                    Ok(()) = stage.changed() => status.advance(),
+                }
+            };
             self.progress.note_download(taken.is_ok());
         }
         self.progress.note_archive(taken.is_ok(), begun.elapsed());
         if let Err(error) = &taken {
             tracing::warn!(%error, "cannot repair this member from the archive");
+            port.service.donor().status.lock().progress = 0;
             *obstacle = format!(
                 "; the archive can't help: {}",
                 self.journal.shorten(&error.to_string())
@@ -321,8 +333,9 @@ impl Repair<'_> {
         let (dir, disk) = (self.data_dir.member_dir.clone(), self.env.disk.clone());
         let (log_dir, has_lost_end) =
             (dir.join(Layout::Log), self.data_dir.identity.lost.is_some());
+        let status = port.service.donor().status.clone();
         let survey = worker.run(move || {
-            let survey = Survey::of(&dir, &disk, has_lost_end)?;
+            let survey = Survey::for_repair(&dir, &disk, has_lost_end, &status)?;
             std::io::Result::Ok((
                 own_history::surveyed_history(disk.as_ref(), &dir, &survey),
                 survey,

@@ -339,7 +339,7 @@ impl Reconfigurer {
             && !consensus.has_unusable_state(node)
     }
 
-    /// A member that is starting or repairing its files responds too, but sends no report.
+    /// A member that is starting responds too, but sends no report.
     pub(super) fn runs_consensus(&self, node: NodeId) -> bool {
         self.consensus.write_delay_of(node).is_some()
     }

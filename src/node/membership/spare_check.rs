@@ -82,7 +82,14 @@ impl SpareCheck {
             _ if member.is_learner || member.name.is_empty() => Role::Other,
             _ => Role::Voter,
         };
+        // A member that is repairing its files fails its probes, but still reports on itself.
+        let repair = |id| {
+            let report = peers.report_of(id)?;
+            let repair = report.as_received().repairs.as_ref()?;
+            (!repair.repairing.is_empty()).then_some(repair.progress)
+        };
         let health = |id| match peers.is_responding(id) {
+            false if let Some(progress) = repair(id) => Health::Repairing(progress),
             false if peers.is_stopping(id) => Health::Away,
             false => Health::Down,
             true if consensus.has_hung_disk(id) => Health::Down,

@@ -60,10 +60,18 @@ pub(super) enum Health {
     Fit,
     /// It works as a voter, but is behind, short of disk space or damaged.
     Working,
-    /// It has stopped cleanly, is starting, or is repairing its files.
+    /// It has stopped cleanly, or is starting.
     Away,
+    /// It is repairing its files, and has got this far.
+    Repairing(u64),
     /// It is silent, or its disk hangs.
     Down,
+}
+
+impl Health {
+    fn works(self) -> bool {
+        matches!(self, Self::Fit | Self::Working)
+    }
 }
 
 /// Another member, as the leader sees it.
@@ -82,6 +90,8 @@ struct Record {
     /// The time that counts toward `--replace-after`. A short recovery doesn't reset it, or a member that crashes in a
     /// loop would keep its vote.
     failed: Duration,
+    /// The furthest that a repair has got since the member last worked. Repeating earlier work is no progress.
+    repaired: u64,
     /// These two are the lengths of the current periods.
     working: Duration,
     fit: Duration,
@@ -127,14 +137,18 @@ impl Spares {
                     Duration::ZERO
                 }
             };
-            let works = matches!(member.health, Health::Fit | Health::Working);
-            record.working = lasted(works, record.working);
+            record.working = lasted(member.health.works(), record.working);
             record.fit = lasted(member.health == Health::Fit, record.fit);
             match member.health {
                 _ if member.role == Role::Chosen => record.failed += passed,
-                Health::Down => record.failed += passed,
+                Health::Repairing(progress) if progress > record.repaired => {
+                    (record.failed, record.repaired) = (Duration::ZERO, progress);
+                }
+                Health::Down | Health::Repairing(_) => record.failed += passed,
                 Health::Away => record.failed += passed / AWAY_FACTOR,
-                _ if record.working >= probation => record.failed = Duration::ZERO,
+                _ if record.working >= probation => {
+                    (record.failed, record.repaired) = Default::default()
+                }
                 _ => {}
             }
             Some(record)
@@ -158,8 +172,7 @@ impl Spares {
             let is_late = self.record(chosen).failed >= self.probation();
             return (is_late && chosen.health != Health::Fit).then_some(chosen);
         }
-        let is_out =
-            |it: &&Seen| it.role == Role::Voter && matches!(it.health, Health::Away | Health::Down);
+        let is_out = |it: &&Seen| it.role == Role::Voter && !it.health.works();
         let overdue = members
             .iter()
             .filter(is_out)
@@ -191,7 +204,7 @@ impl Spares {
 
 #[cfg(test)]
 mod tests {
-    use super::Health::{Away, Down, Fit, Working};
+    use super::Health::{Away, Down, Fit, Repairing, Working};
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -291,6 +304,29 @@ mod tests {
             assert_eq!(cluster.run(2, &[(id, Down)]), []);
             assert_eq!(cluster.run(1, &[]), []);
         }
+    }
+
+    #[test]
+    fn a_repair_keeps_the_vote_for_as_long_as_it_gets_further() {
+        let mut cluster = Cluster::with_replicas(1);
+        for progress in 1..100 {
+            assert_eq!(cluster.run(50, &[(3, Repairing(progress))]), []);
+        }
+        assert_eq!(cluster.run(99, &[(3, Repairing(100))]), [(60, 3, 4)]);
+
+        let swaps = |healthy| {
+            let mut cluster = Cluster::with_replicas(1);
+            let attempt = |_| {
+                let copy = [1, 2].map(|it| cluster.run(20, &[(3, Repairing(it))]));
+                [copy.concat(), cluster.run(healthy, &[])].concat()
+            };
+            (0..10).flat_map(attempt).count()
+        };
+        assert_eq!(
+            (swaps(0), swaps(10)),
+            (1, 0),
+            "only a new repair starts over"
+        );
     }
 
     #[test]

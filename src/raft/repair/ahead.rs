@@ -2,6 +2,7 @@
 //!
 //! The survey treats the copy like a snapshot, so it is verified again before it is used.
 
+use super::donor::RepairStatus;
 use super::holdings::Holdings;
 use super::plan::{self, Copies, Step};
 use super::{fetch, fetched};
@@ -43,7 +44,13 @@ impl Consensus {
         };
         let client = links.to_all().remove(&donor);
         let client = client.ok_or(io::ErrorKind::NotConnected)?.entries;
-        let state = fetch::state(fetch::Sender { links, node: donor }, client, snapshots).await?;
+        let state = fetch::state(
+            fetch::Sender { links, node: donor },
+            client,
+            snapshots,
+            RepairStatus::default(),
+        )
+        .await?;
         reached("state-copied-while-voting");
         let (disk, member_dir) = (snapshots.disk().clone(), member_dir.to_owned());
         let keep = move || fetched::keep(&*disk, &member_dir, donor, &state.dir);

@@ -30,6 +30,11 @@ impl RepairStatus {
         self.report.lock()
     }
 
+    /// Counts a piece of the repair's work, so that the leader doesn't give this member's vote away.
+    pub fn advance(&self) {
+        self.lock().progress += 1;
+    }
+
     /// Whether this member's own comparison has shown that its state differs from the majority's.
     pub fn has_diverged(&self) -> bool {
         self.has_diverged.load(Relaxed)

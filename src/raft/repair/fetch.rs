@@ -1,5 +1,6 @@
 //! Asks other members for their holdings, their entries and their state.
 
+use super::donor::RepairStatus;
 use super::files::StateWriter;
 use super::holdings::{Holdings, span_to_proto};
 use super::plan::Copies;
@@ -162,6 +163,7 @@ pub(super) async fn state(
     sender: Sender<'_>,
     mut from: Client,
     snapshots: &Snapshots,
+    status: RepairStatus,
 ) -> io::Result<IntactState> {
     let (worker, disk, dir) = (
         snapshots.worker(),
@@ -183,9 +185,10 @@ pub(super) async fn state(
         worker.run(move || prepare(&*disk, &dir, bytes)).await??;
         while let Some(piece) = next {
             writer.append(piece.name, piece.bytes).await?;
+            status.advance();
             next = sender.answer(pieces.message()).await?;
         }
-        writer.into_state().await
+        writer.into_state(status).await
     };
     let received = received.await;
     if received.is_err() {

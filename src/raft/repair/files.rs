@@ -1,6 +1,7 @@
 //! Reads and writes the files of a state that is being copied between members. Both repairs and takeovers from etcd use
 //! this code, but they send the files in different messages.
 
+use super::donor::RepairStatus;
 use super::survey::IntactState;
 use crate::snapshot::receive::is_plain_name;
 use bytes::Bytes;
@@ -77,14 +78,14 @@ impl StateWriter {
 
     /// Makes the copy durable, and reads it back. Fails unless it is a complete and intact state.
     pub async fn finish(self) -> io::Result<()> {
-        self.into_state().await.map(drop)
+        self.into_state(RepairStatus::default()).await.map(drop)
     }
 
-    pub(super) async fn into_state(self) -> io::Result<IntactState> {
+    pub(super) async fn into_state(self, status: RepairStatus) -> io::Result<IntactState> {
         let finish = move || {
             self.open.ok_or(io::ErrorKind::UnexpectedEof)?.0.sync()?;
             self.disk.sync_dir(&self.dir)?;
-            IntactState::verify(&self.dir)?.map_err(io::Error::other)
+            IntactState::verify(&self.dir, &status)?.map_err(io::Error::other)
         };
         self.worker.run(finish).await?
     }

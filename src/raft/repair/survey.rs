@@ -1,5 +1,6 @@
 //! Verifies the log and the state of a member whose consensus isn't running. Changes nothing.
 
+use super::donor::RepairStatus;
 use super::fetched;
 use super::holdings::Holdings;
 use crate::apply::state_dir::StateDir;
@@ -49,10 +50,20 @@ pub(super) struct IntactState {
 impl Survey {
     /// `has_lost_end` says that the log is known to be incomplete. Blocks.
     pub fn of(member_dir: &Path, disk: &Arc<dyn Disk>, has_lost_end: bool) -> io::Result<Self> {
+        Self::for_repair(member_dir, disk, has_lost_end, &RepairStatus::default())
+    }
+
+    /// Like [`Self::of`], but shows its progress in `status`.
+    pub fn for_repair(
+        member_dir: &Path,
+        disk: &Arc<dyn Disk>,
+        has_lost_end: bool,
+        status: &RepairStatus,
+    ) -> io::Result<Self> {
         let log = SalvagedLog::read(&**disk, &member_dir.join(Layout::Log), has_lost_end)?;
         let dirs = StateDir::new(member_dir.to_owned(), disk.clone(), StateOptions::default());
         let current = dirs.current_or_first()?;
-        let (mut state, mut state_damage) = match IntactState::verify(&current)? {
+        let (mut state, mut state_damage) = match IntactState::verify(&current, status)? {
             Ok(state) => (Some(state), None),
             Err(damage) => (None, Some(damage)),
         };
@@ -69,7 +80,7 @@ impl Survey {
             memberships.push(membership);
             state_dirs.push(dir.clone());
             if state_damage.is_some()
-                && let Ok(snapshot) = IntactState::verify(&dir)?
+                && let Ok(snapshot) = IntactState::verify(&dir, status)?
                 && snapshot.info.applied > applied(&state)
             {
                 state = Some(snapshot);
@@ -78,7 +89,7 @@ impl Survey {
         let mut fetched_from = None;
         for (donor, dir) in fetched::list(&**disk, member_dir)? {
             if state_damage.is_some()
-                && let Ok(copy) = IntactState::verify(&dir)?
+                && let Ok(copy) = IntactState::verify(&dir, status)?
                 && copy.info.applied > applied(&state)
             {
                 (state, fetched_from) = (Some(copy), Some(donor));
@@ -155,11 +166,13 @@ impl IntactState {
     }
 
     /// Reads every byte. The inner error says what is damaged. Blocks.
-    pub(super) fn verify(dir: &Path) -> io::Result<Result<Self, String>> {
+    pub(super) fn verify(dir: &Path, status: &RepairStatus) -> io::Result<Result<Self, String>> {
         let read_all = || -> io::Result<()> {
             for file in StateFile::list(dir)? {
                 let mut reader = file.open()?;
-                while reader.next_piece()?.is_some() {}
+                while reader.next_piece()?.is_some() {
+                    status.advance();
+                }
             }
             Ok(())
         };
@@ -190,7 +203,7 @@ impl IntactState {
 
 /// What is wrong with the state in `dir`, if anything. Reads every byte. Blocks.
 pub fn state_damage(dir: &Path) -> io::Result<Option<String>> {
-    Ok(IntactState::verify(dir)?.err())
+    Ok(IntactState::verify(dir, &RepairStatus::default())?.err())
 }
 
 /// Whether the log shows that the member has run: it has commands, or has been purged. An interrupted first start

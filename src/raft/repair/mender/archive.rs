@@ -56,10 +56,13 @@ impl Mender {
             rebuilt = rebuild => rebuilt?,
             () = self.until_peers_can_help() => return Ok(()),
         }
-        let disk = self.donor.snapshots.disk().clone();
+        let (disk, status) = (
+            self.donor.snapshots.disk().clone(),
+            self.donor.status.clone(),
+        );
         let verify = move || {
             disk.sync_dir(&dir)?;
-            IntactState::verify(&dir)?.map_err(io::Error::other)
+            IntactState::verify(&dir, &status)?.map_err(io::Error::other)
         };
         let state = self.on_disk(verify).await?;
         if let Some(objection) = self.objection_to(&state).await {

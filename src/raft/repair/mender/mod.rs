@@ -247,6 +247,7 @@ impl Mender {
             self.sender(node),
             patient.map_or_else(|| self.client(node), Ok)?,
             &self.donor.snapshots,
+            self.donor.status.clone(),
         )
         .await;
         let state = self.note_transfer(node, "the state", fetched)?;
@@ -347,6 +348,7 @@ impl Mender {
                     self.note_transfer(node, "entries", fetched)?
                 };
                 span.first += entries.len() as u64;
+                self.donor.status.advance();
                 new = self
                     .on_disk(move || new.append(entries).map(|()| new))
                     .await?;
