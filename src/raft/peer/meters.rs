@@ -158,6 +158,8 @@ pub struct PeerTable {
     /// Batches that peers have forwarded to this member and that still await a response.
     pub forwarded: Arc<Gauge>,
     pub(super) own_report: Arc<Mutex<Held>>,
+    /// When a leader last confirmed the reports of the peers that this member doesn't watch.
+    pub(super) relayed_at: Arc<Mutex<Option<Instant>>>,
     news: Arc<AtomicU64>,
 }
 

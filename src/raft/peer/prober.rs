@@ -140,6 +140,10 @@ async fn poll(
     while offers.changed().await.is_ok() {
         let offered = *offers.borrow_and_update();
         let is_fetched = links.fetch(node, offered).await;
+        let is_current = offered.is_some() && is_fetched != Some(false);
+        let is_source = |it| it == links.me().node || (it == node && is_current);
+        let is_confirmed = consensus.status().leader.is_some_and(is_source);
+        links.peers().review_relayed(node, is_confirmed);
         let (is_padded, has_losses) = {
             let mut large = peer.large_packets();
             large.note_applied(*consensus.applied().borrow());

@@ -17,6 +17,9 @@ use tokio::time::{Instant, timeout};
 /// How long to wait for a member's report. It is generous because a late report is still useful.
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the reports that a leader has passed on stay valid without it. That covers an election.
+const RELAYED_LIFETIME: Duration = Duration::from_secs(5);
+
 /// A member's report on itself.
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -96,6 +99,23 @@ impl PeerTable {
         }
         if held.report.is_none() {
             held.fetched = (0, 0);
+        }
+    }
+
+    /// Call this after each probe of `node`. `is_confirmed` says that a leader has just shown the reports that it passes on
+    /// to be current. Without that they expire, because their members can have died since.
+    pub(super) fn review_relayed(&self, node: NodeId, is_confirmed: bool) {
+        let mut relayed_at = self.relayed_at.lock();
+        if is_confirmed {
+            if relayed_at.replace(Instant::now()).is_none() {
+                self.of(node).state.lock().held.fetched = (0, 0);
+            }
+        } else if relayed_at
+            .take_if(|it| it.elapsed() > RELAYED_LIFETIME)
+            .is_some()
+        {
+            let unwatched = self.all().into_iter().filter(|it| !self.is_watched(it.0));
+            unwatched.for_each(|(node, _)| self.hold(node, None));
         }
     }
 
@@ -209,5 +229,27 @@ mod tests {
         peers.hold(4, None);
         assert!(peers.reports_version() > version);
         assert_eq!(sent(version), [(1, true), (4, false)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn relayed_reports_expire_without_a_leader_and_are_fetched_again() {
+        let (peers, leader, replica) = (PeerTable::default(), 2, 4);
+        peers.of(leader).state.lock().set_watched(true);
+        for node in [leader, replica] {
+            peers.hold(
+                node,
+                Some(Report::new(InspectResponse::default(), Duration::ZERO)),
+            );
+        }
+        peers.review_relayed(leader, true);
+        peers.of(leader).state.lock().held.fetched = (7, 7);
+        for is_kept in [true, false] {
+            tokio::time::advance(RELAYED_LIFETIME).await;
+            peers.review_relayed(leader, false);
+            assert_eq!(peers.report_of(replica).is_some(), is_kept);
+        }
+        assert!(peers.report_of(leader).is_some());
+        peers.review_relayed(leader, true);
+        assert_eq!(peers.of(leader).state.lock().held.fetched, (0, 0));
     }
 }
