@@ -23,6 +23,30 @@ pub const HAS_ALTERNATIVES: &str = "quorate-has-alternatives";
 #[doc(hidden)]
 pub const REPORTS_PARTIAL: &str = "quorate-reports-partial";
 
+/// The metadata key with the [`NameTag`] of the member that a request adds, in decimal.
+#[doc(hidden)]
+pub const NAME_TAG: &str = "quorate-name-tag";
+
+/// A hash of a new member's name, which becomes the end of its ID. etcd's API lists no name until a member has started, so
+/// this lets the commands find such a member by the name that it was added with.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NameTag(pub u32);
+
+impl NameTag {
+    const MASK: NodeId = 0xff_ffff;
+
+    /// FNV-1a.
+    pub fn of(name: &str) -> Self {
+        let step = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+        Self(name.bytes().fold(0x811c_9dc5, step))
+    }
+
+    pub fn added_to(self, id: NodeId) -> NodeId {
+        (id & !Self::MASK) | (NodeId::from(self.0) & Self::MASK)
+    }
+}
+
 /// The metadata key with which a login asks for a token that no other client shares, so that it can log out.
 #[doc(hidden)]
 pub const PRIVATE_TOKEN: &str = "quorate-private-token";

@@ -3,7 +3,7 @@
 use super::channel::Channel;
 use super::error::ClientError;
 use super::retry::{Client, Repeat};
-use quorate_base::types::REPORTS_PARTIAL;
+use quorate_base::types::{NAME_TAG, NameTag, REPORTS_PARTIAL};
 use quorate_proto::adoption::adoption_client::AdoptionClient;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -234,6 +234,32 @@ impl Client {
         self.call(Repeat::UnlessSent, request, |channel, request| async move {
             members(channel).add_replica(request).await
         })
+        .await
+    }
+
+    /// Like [`Self::member_add`] or [`Self::member_add_replica`], but the new ID has the [`NameTag`] of `name`.
+    #[doc(hidden)]
+    pub async fn member_add_named(
+        &self,
+        name: &str,
+        request: etcdserverpb::MemberAddRequest,
+        is_replica: bool,
+    ) -> Result<etcdserverpb::MemberAddResponse, ClientError> {
+        let NameTag(tag) = NameTag::of(name);
+        self.call(
+            Repeat::UnlessSent,
+            request,
+            |channel, mut request| async move {
+                request.metadata_mut().insert(NAME_TAG, tag.into());
+                if !is_replica {
+                    return cluster(channel).member_add(request).await;
+                }
+                let request = request.map(|it| quorate::AddReplicaRequest {
+                    peer_urls: it.peer_ur_ls,
+                });
+                members(channel).add_replica(request).await
+            },
+        )
         .await
     }
 

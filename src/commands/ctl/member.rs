@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
-use quorate_proto::quorate::{AddReplicaRequest, DemoteRequest, SwapRequest};
+use quorate_proto::quorate::{DemoteRequest, SwapRequest};
 use std::slice;
 
 pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<Done, Failure> {
@@ -115,18 +115,11 @@ async fn add(
     let peer_ur_ls = urls(peer_urls)?;
     session.must_print(&Answer::MemberAdd(MemberAddResponse::default()))?;
     let client = session.client().await?;
-    let response = if is_replica {
-        let request = AddReplicaRequest {
-            peer_urls: peer_ur_ls,
-        };
-        client.member_add_replica(request).await?
-    } else {
-        let request = MemberAddRequest {
-            peer_ur_ls,
-            is_learner,
-        };
-        client.member_add(request).await?
+    let request = MemberAddRequest {
+        peer_ur_ls,
+        is_learner,
     };
+    let response = client.member_add_named(name, request, is_replica).await?;
     let id = response.member.as_ref().map_or(0, |member| member.id);
     // Use the member list from this response. Another request could hang, because the cluster may have no quorum until
     // the new member starts.

@@ -4,6 +4,7 @@ use super::outcome::Failure;
 use super::print::Names;
 use super::session::Session;
 use super::{go, terminal};
+use quorate_base::types::NameTag;
 use quorate_client::{Client, ClientError};
 use quorate_proto::etcdserverpb::{Member, MemberListRequest, MemberListResponse};
 
@@ -87,7 +88,11 @@ pub(super) async fn find(
     Err(Failure::bad_arguments(text))
 }
 
+/// A member that has never started has no name in the list, but its ID can show the name that it was added with.
 fn named(members: &[Member], name: &str) -> Vec<u64> {
-    let found = members.iter().filter(|member| member.name == name);
+    let found = members.iter().filter(|member| match member.name.as_str() {
+        "" => NameTag::of(name).added_to(member.id) == member.id,
+        own => own == name,
+    });
     found.map(|member| member.id).collect()
 }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use quorate_base::config::{AllowJoin, Config, Secret, StatefulSet, check_peer_urls};
 use quorate_base::env::network::without_security;
 use quorate_base::mark::reached;
-use quorate_base::types::{HexId, NodeId};
+use quorate_base::types::{HexId, NameTag, NodeId};
 use quorate_proto::peer::AdmitRequest;
 use quorate_proto::peer::admit_request::Kind;
 use quorate_raft::{Member, MemberNode, Pins, Status};
@@ -329,7 +329,8 @@ impl Admission {
             return Err("the leader has not registered its new peer URL yet".to_owned());
         }
         let (kind, peer_urls) = (request.kind(), request.peer_urls);
-        let id = new_member_id(&peer_urls, self.leader.clock.as_ref());
+        let name = (!request.name.is_empty()).then(|| NameTag::of(&request.name));
+        let id = new_member_id(&peer_urls, name, self.leader.clock.as_ref());
         let (change, cause) = match decision {
             Decision::IsMember(member) => return Ok(member),
             Decision::Wait(reason) => return Err(reason),

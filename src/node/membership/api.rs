@@ -8,7 +8,7 @@ use crate::NodeError;
 use crate::availability::{Availability, AvailabilityWatch};
 use crate::replica::Replica;
 use crate::rounds::next_leader;
-use quorate_base::types::NodeId;
+use quorate_base::types::{NameTag, NodeId};
 use quorate_proto::peer;
 use quorate_raft::{Lane, LeaderHint, Links, MemberNode, RelayChannel};
 use std::sync::Arc;
@@ -48,8 +48,8 @@ impl Membership {
     }
 
     /// An id for a new member with these sorted peer URLs.
-    pub fn new_member_id(&self, peer_urls: &[String]) -> NodeId {
-        new_member_id(peer_urls, self.replica.clock.as_ref())
+    pub fn new_member_id(&self, peer_urls: &[String], name: Option<NameTag>) -> NodeId {
+        new_member_id(peer_urls, name, self.replica.clock.as_ref())
     }
 
     /// Whether this member has had contact with `member` in the last few seconds.

@@ -107,6 +107,31 @@ fn member_that_was_added_by_hand_joins_without_proof() {
 }
 
 #[test]
+fn member_that_never_started_is_removed_by_its_name() {
+    let (first, places) = (Server::started(&[]), [Place::new(), Place::new()]);
+    first.gets_all_features();
+    let succeeds = |words: &[&str]| {
+        first
+            .client()
+            .args(words)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    let [voter, replica] = places
+        .each_ref()
+        .map(|it| format!("--peer-urls={}", it.peer_url));
+    assert!(succeeds(&["member", "add", "db1", &voter]));
+    assert!(succeeds(&["member", "add", "spare", "--replica", &replica]));
+    assert!(!succeeds(&["member", "remove", "other"]));
+    assert!(succeeds(&["member", "remove", "db1"]));
+    wait_for_roles(&first, "() default");
+    assert!(succeeds(&["member", "remove", "spare"]));
+    wait_for_roles(&first, "default");
+}
+
+#[test]
 #[ignore = "slow"]
 fn newcomer_inherits_the_vote_of_the_silent_member_with_its_name_or_address() {
     let (mut servers, flags) = Server::three(open);

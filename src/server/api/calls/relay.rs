@@ -42,13 +42,14 @@ const COMMON_NAME: &str = "quorate-common-name-bin";
 /// relaying member run out of memory.
 const MEMORY_LIMIT: &str = "quorate-memory-limit";
 /// The client's headers that are relayed. All others are dropped, because the leader trusts headers from a peer.
-const CLIENT_HEADERS: [&str; 6] = [
+const CLIENT_HEADERS: [&str; 7] = [
     "token",
     "authorization",
     "hasleader",
     "grpc-timeout",
     OWN_FORMAT,
     PRIVATE_TOKEN,
+    quorate_base::types::NAME_TAG,
 ];
 /// The size limit for relayed headers, counted as in HTTP/2, with 32 extra bytes per header. Much larger headers would
 /// close the connection that all relayed calls share.

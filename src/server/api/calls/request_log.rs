@@ -37,6 +37,7 @@ pub(in crate::api) struct RequestInfo {
     pub(in crate::api) reports_partial: bool,
     /// Whether a login asks for a token that no other client shares, so that it can log out.
     pub(in crate::api) wants_private_token: bool,
+    pub(in crate::api) name_tag: Option<quorate_base::types::NameTag>,
     pub(in crate::api) memory: ResponseMemory,
     pub(in crate::api) tab: Tab,
     text: Text,
@@ -75,6 +76,7 @@ impl RequestInfo {
             client_deadline: None,
             reports_partial: false,
             wants_private_token: false,
+            name_tag: None,
             memory: ResponseMemory::default(),
             tab: Tab::new(service, rpc, begun),
             text,

@@ -142,6 +142,11 @@ impl EtcdService {
         info.reports_partial = headers.contains_key(quorate_base::types::REPORTS_PARTIAL);
         info.wants_private_token =
             rpc.path == LOGIN && headers.contains_key(quorate_base::types::PRIVATE_TOKEN);
+        if rpc.path.ends_with("/MemberAdd") || rpc.path.ends_with("/AddReplica") {
+            let tag = headers.get(quorate_base::types::NAME_TAG);
+            let tag = tag.and_then(|it| it.to_str().ok()?.parse().ok());
+            info.name_tag = tag.map(quorate_base::types::NameTag);
+        }
         info.memory.is_for_gateway = is_from_gateway;
         Ok((
             Call {

@@ -69,7 +69,10 @@ pub(in crate::api) async fn member_add(
     request: MemberAddRequest,
 ) -> Result<MemberAddResponse, Status> {
     let peer_urls = check_peer_urls(&request.peer_ur_ls).ok_or_else(status::bad_member_urls)?;
-    let id = call.node().membership.new_member_id(&peer_urls);
+    let id = call
+        .node()
+        .membership
+        .new_member_id(&peer_urls, call.info.name_tag);
     let change = Reconfiguration::Add {
         id,
         peer_urls,
@@ -83,7 +86,10 @@ pub(in crate::api) async fn add_replica(
     request: AddReplicaRequest,
 ) -> Result<MemberAddResponse, Status> {
     let peer_urls = check_peer_urls(&request.peer_urls).ok_or_else(status::bad_member_urls)?;
-    let id = call.node().membership.new_member_id(&peer_urls);
+    let id = call
+        .node()
+        .membership
+        .new_member_id(&peer_urls, call.info.name_tag);
     let change = Reconfiguration::AddReplica { id, peer_urls };
     Ok(added(&call, id, change_replicas(&call, change).await?))
 }
