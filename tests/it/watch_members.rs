@@ -171,11 +171,10 @@ async fn watchers_of_a_removed_member_resume_on_another() {
     assert!(resumed.next().await.created);
     assert_eq!(words(&resumed.events(1).await), ["PUT second=2"]);
     let ended = cluster.take(leaver);
-    // In a cluster this new, the removal can overtake the member's claim of its ID. Its start then fails.
-    if let Err(error) = tokio::task::spawn_blocking(|| ended.end()).await.unwrap() {
-        let reason = format!("{error:#}");
-        assert!(reason.contains("permanently removed"), "{reason}");
-    }
+    tokio::task::spawn_blocking(|| ended.end())
+        .await
+        .unwrap()
+        .unwrap();
 }
 
 /// A watch can resume on a member that is behind. However far behind it is, that member sends no events or progress

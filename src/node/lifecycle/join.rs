@@ -21,6 +21,10 @@ use tokio::time::sleep;
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(50);
 
+#[derive(Debug, thiserror::Error)]
+#[error("{}", REMOVED)]
+struct Removed;
+
 /// Asks the current leader to bind the id to this data directory.
 ///
 /// Fails if the id belongs to another data directory or was removed.
@@ -90,7 +94,7 @@ async fn ask_claim(
 ) -> anyhow::Result<Option<peer::ClaimResponse>> {
     match ask(time_limit, client.claim(peer::ClaimRequest {})).await {
         Seen::Answered(answer) => Ok(outcome(answer.outcome(), me)?.then_some(answer)),
-        Seen::Rejected(Rejection::Removed, _) => bail!("{REMOVED}"),
+        Seen::Rejected(Rejection::Removed, _) => bail!(Removed),
         Seen::Rejected(Rejection::Bootstrapped, _) => {
             outcome(Outcome::KnownElsewhere, me).map(|_| None)
         }
@@ -152,14 +156,23 @@ fn outcome(outcome: Outcome, me: NodeId) -> anyhow::Result<bool> {
         Outcome::Claimed => Ok(true),
         Outcome::Again => Ok(false),
         Outcome::KnownElsewhere => bail!("member {} has already been bootstrapped", HexId(me)),
-        Outcome::Removed => bail!("{REMOVED}"),
+        Outcome::Removed => bail!(Removed),
     }
 }
 
 /// Claims an initial member's ID once consensus is running. Until the claim is committed, the ID is protected only by
-/// each peer's local record of this member's incarnation. Returns once the claim holds. Fails if the ID belongs to
-/// another data directory or was removed.
+/// each peer's local record of this member's incarnation. Returns once the claim holds, or the member is removed.
+/// Fails if the ID belongs to another data directory.
 pub(super) async fn claim_own_id(consensus: &Consensus, links: &Links) -> anyhow::Result<()> {
+    match claim_from_leader(consensus, links).await {
+        // The usual check then finds out why it was removed, and ends the run.
+        Err(error) if error.is::<Removed>() => consensus.membership_doubts().notify_one(),
+        claimed => claimed?,
+    }
+    Ok(())
+}
+
+async fn claim_from_leader(consensus: &Consensus, links: &Links) -> anyhow::Result<()> {
     let me = links.me();
     let time_limit = consensus.election_duration();
     let mut leaders = consensus.leader_watch();

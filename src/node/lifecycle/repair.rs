@@ -10,7 +10,7 @@ use super::start_mode::PodCheck;
 use super::state::{open_snapshots, state_dir};
 use super::{divergence, new_address};
 use crate::conflict;
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::config::Config;
 use quorate_base::env::disk::is_damage;
@@ -21,7 +21,7 @@ use quorate_base::memory::Budget;
 use quorate_directory::data_dir::DataDir;
 use quorate_directory::own_history;
 use quorate_raft::{
-    ArchiveSource, Member, Mender, REMOVED, RepairOutcome, Survey, others_have_quorum,
+    ArchiveSource, LAPSED, Member, Mender, REMOVED, RepairOutcome, Survey, others_have_quorum,
 };
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -128,8 +128,7 @@ impl Repair<'_> {
                     break sleep(CARRY_ON_PAUSE).await;
                 }
                 Ok(RepairOutcome::Removed(rejoin_at)) => {
-                    self.data_dir.mark_removed(rejoin_at)?;
-                    bail!("{REMOVED}");
+                    return self.note_removal(rejoin_at);
                 }
                 Ok(RepairOutcome::Waiting(_)) if accepts_loss => {
                     break self.accept_loss(&mut mender, damage).await?;
@@ -261,6 +260,15 @@ impl Repair<'_> {
             );
         }
         taken.is_ok()
+    }
+
+    /// A member that was removed only for its silence starts again, and joins at `rejoin_at`.
+    fn note_removal(&mut self, rejoin_at: Vec<String>) -> anyhow::Result<()> {
+        let has_lapsed = !rejoin_at.is_empty();
+        self.data_dir.mark_removed(rejoin_at)?;
+        ensure!(has_lapsed, "{REMOVED}");
+        tracing::warn!("{LAPSED}");
+        Ok(())
     }
 
     fn note_no_copy(&self, damage: &str) {
