@@ -1050,6 +1050,9 @@ pub struct RosterResponse {
     pub confirmed: bool,
     #[prost(message, repeated, tag = "4")]
     pub members: ::prost::alloc::vec::Vec<RosterMember>,
+    /// False in release 0.2.0, which takes every newcomer for a pod.
+    #[prost(bool, tag = "5")]
+    pub knows_join: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1711,6 +1714,9 @@ pub struct RepairReport {
     /// How often the member has verified all its files since it started.
     #[prost(uint64, tag = "10")]
     pub scrubs: u64,
+    /// Rises while the repair verifies or copies data, and returns to 0 when an attempt fails.
+    #[prost(uint64, tag = "11")]
+    pub progress: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

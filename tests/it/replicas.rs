@@ -361,6 +361,8 @@ async fn commands_add_a_replica_and_move_the_leaders_vote() {
         eventually(&words.join(" "), output).await;
     };
     assert_eq!(replicas(), ["n3"]);
+    let refused = Terminal::screen(&replica, "$Q move-leader n3");
+    assert!(refused.contains("only a voter can lead"), "{refused}");
     let leads = |it: &Server| it.text(&["status"]).split(", ").nth(4) == Some("true");
     let leader = format!("n{}", members.iter().position(leads).unwrap());
     run(&["member", "swap", &leader, "n3"]).await;

@@ -31,6 +31,15 @@ pub(super) async fn run(session: &Session, arguments: &[String]) -> Result<Done,
     if response.as_ref().is_err_and(ClientError::is_passing) {
         session.advise("leadership moves only to a member that responds and has caught up.");
     }
+    if response.is_err()
+        && let Ok(roles) = client.member_roles(roster::LOCAL).await
+        && roles.replicas.contains(&target_id)
+    {
+        session.advise(format!(
+            "{} is a replica, and only a voter can lead. Give it a vote first, with `member swap` or `member promote`.",
+            session.names.borrow().label(target_id)
+        ));
+    }
     let response = response?;
     // Warn if leadership will move on to a member with a higher priority. etcd has neither priorities nor this call.
     if !has_etcds_name()

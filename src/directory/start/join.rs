@@ -204,6 +204,7 @@ mod tests {
             cluster_id: 7,
             leader: 1,
             confirmed: true,
+            knows_join: true,
             members: (1..).zip(urls).map(member).collect(),
         }
     }

@@ -138,6 +138,7 @@ pub(super) async fn member_list(
         cluster_id: cluster,
         leader: consensus.status().leader.unwrap_or(0),
         confirmed,
+        knows_join: true,
         members: consensus.members().into_iter().map(Into::into).collect(),
     }
 }

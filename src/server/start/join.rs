@@ -1,12 +1,14 @@
 //! Asks the listed members for their leader's member list.
 
 use super::Start;
+use futures_util::TryFutureExt;
 use quorate_directory::InitialCluster;
 use quorate_directory::start::{Facts, Peer, lists_as_new};
 use quorate_proto::peer;
 use quorate_raft::ask;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tonic::{Code, Status};
 
 /// Asks each listed member once, until one knows a leader.
 pub(super) async fn find_cluster(
@@ -71,7 +73,11 @@ pub(super) async fn ask_roster(
 ) -> Result<peer::RosterResponse, String> {
     let mut client = start.peer(urls);
     // The leader asks a quorum before it answers.
-    ask(time_limit, client.roster(quorate_raft::roster_request()))
-        .await
-        .into_result()
+    let call = client.roster(quorate_raft::roster_request()).map_err(|status| match status.code() {
+        Code::Unimplemented => Status::unimplemented(
+            "this is not a peer port: use the member's peer URL (port 2380 by default) instead of its client URL",
+        ),
+        _ => status,
+    });
+    ask(time_limit, call).await.into_result()
 }

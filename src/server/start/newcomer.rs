@@ -105,6 +105,9 @@ async fn ask_leader(
     roster: &RosterResponse,
     request: &AdmitRequest,
 ) -> Result<Joining, String> {
+    if !roster.knows_join {
+        return Err("the leader's release is too old for --join: upgrade all members, and then run `quorate upgrade finish`".to_owned());
+    }
     let leader = roster.members.iter().find(|it| it.id == roster.leader);
     let urls = &leader.ok_or("the leader is changing")?.peer_urls;
     let (limit, mut client) = (start.config.request_timeout(), start.peer(urls));
