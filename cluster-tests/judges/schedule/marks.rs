@@ -45,6 +45,7 @@ pub const MARKS: &[&str] = &[
     "other-history-rejected",
     "relayed-call-abandoned",
     "relayed-write-answered-from-own-log",
+    "removed-replica-rejoined",
     "repair-attempt-failed",
     "repair-bounds-lost-end",
     "repair-ends",

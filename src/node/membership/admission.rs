@@ -366,6 +366,16 @@ impl Admission {
         let replaces = change.leaver().map(|it| HexId(it).to_string());
         self.change(change, cause).await?;
         reached("newcomer-admitted");
+        if self
+            .leader
+            .consensus
+            .store()
+            .load()
+            .members()
+            .has_lapsed(request.former_id)
+        {
+            reached("removed-replica-rejoined");
+        }
         tracing::info!(member = %HexId(id), replaces, "admitted a new member");
         Ok(id)
     }
