@@ -18,8 +18,9 @@ use super::usage;
 use super::verify;
 use clap::{Args, Parser, Subcommand};
 use quorate_archive::descent::{self, Timeline};
+use quorate_archive::notices::Notice;
 use quorate_archive::{ArchiveLine, Bucket, Goal, choice};
-use quorate_base::config::{BucketUrl, Config};
+use quorate_base::config::{BucketUrl, Config, check_peer_urls};
 use quorate_base::env::{Env, private};
 use quorate_base::telemetry::time_text;
 use quorate_base::tls::KeptRevocations;
@@ -62,6 +63,17 @@ enum ArchiveCommand {
     /// The request goes through the bucket, so this needs no access to the cluster. It fails if no base has arrived after ten minutes,
     /// or after --command-timeout.
     Base(Source),
+    /// Lets an automatic restore continue without a replica whose machine is gone for good
+    ///
+    /// The waiting members print this command. It holds only for this restore. If the replica is in fact running with other
+    /// members that the archive doesn't know, their cluster keeps serving beside the restored one.
+    Forget {
+        #[command(flatten)]
+        source: Source,
+        /// The replica's peer URL
+        #[arg(long, value_name = "URL")]
+        peer_url: String,
+    },
 }
 
 #[derive(Args)]
@@ -110,6 +122,7 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
         let unusable = |error: anyhow::Error| Failure::error(format!("{error:#}"));
         let (ArchiveCommand::List(source)
         | ArchiveCommand::Verify { source, .. }
+        | ArchiveCommand::Forget { source, .. }
         | ArchiveCommand::Base(source)) = &command;
         let bucket = source.access.open(&source.url, env).map_err(unusable)?;
         let line = source.access.line;
@@ -133,6 +146,10 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
                 let text = archive_base::run(&bucket.patient(), line, limit, env).await;
                 text.map(Done::text).map_err(|error| failure(&error))
             }
+            ArchiveCommand::Forget { peer_url, .. } => {
+                let text = Box::pin(forget(&bucket, line, peer_url)).await;
+                text.map(Done::text).map_err(unusable)
+            }
         }
     };
     in_session(env, global, false, "", work)
@@ -140,6 +157,35 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
 
 fn failure(error: &RestoreError) -> Failure {
     Failure::error(error.to_string())
+}
+
+async fn forget(
+    bucket: &Bucket,
+    wanted: Option<ArchiveLine>,
+    peer_url: &str,
+) -> anyhow::Result<String> {
+    let urls = check_peer_urls(&[peer_url.to_owned()]).unwrap_or_default();
+    let [peer_url] = &urls[..] else {
+        anyhow::bail!("invalid peer URL {peer_url:?}: use the one in the waiting members' log");
+    };
+    let line = from_archive::choose_line(bucket, wanted, Goal::Newest).await?;
+    let Some(span) = bucket.span(line).await? else {
+        anyhow::bail!("timeline {line} has no base");
+    };
+    let (timeline, end) = (&line.to_string(), span.to.index);
+    bucket
+        .set_notice(
+            Notice::Gone {
+                peer_url,
+                timeline,
+                end,
+            },
+            true,
+        )
+        .await?;
+    Ok(format!(
+        "A restore of timeline {line} at entry {end} won't wait for a replica at {peer_url}. The members' logs show what happens next.\n"
+    ))
 }
 
 async fn list(

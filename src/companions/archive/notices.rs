@@ -26,6 +26,13 @@ pub enum Override {
 pub enum Notice<'a> {
     /// No member has this peer URL any more.
     Removed(&'a str),
+    /// An operator has declared the replica at this peer URL dead. That holds only while the archive ends at this entry of this
+    /// timeline, so it serves one restore.
+    Gone {
+        peer_url: &'a str,
+        timeline: &'a str,
+        end: u64,
+    },
     /// The member with this name still has the setting, although its cluster is running.
     LeftSet(Override, &'a str),
 }
@@ -54,8 +61,13 @@ impl Override {
 impl Notice<'_> {
     fn name(self) -> String {
         let (prefix, subject) = match self {
-            Self::Removed(peer_url) => ("removed-", peer_url),
-            Self::LeftSet(setting, member) => (setting.prefix(), member),
+            Self::Removed(peer_url) => ("removed-", peer_url.to_owned()),
+            Self::Gone {
+                peer_url,
+                timeline,
+                end,
+            } => ("gone-", format!("{peer_url} {timeline} {end}")),
+            Self::LeftSet(setting, member) => (setting.prefix(), member.to_owned()),
         };
         format!("{prefix}{:016x}", xxh3_64(subject.as_bytes()))
     }
@@ -136,6 +148,11 @@ mod tests {
             Notice::Removed("https://10.0.0.2:2380"),
             Notice::LeftSet(Override::StartEmpty, "n1"),
             Notice::LeftSet(Override::StartFromSnapshot, "n1"),
+            Notice::Gone {
+                peer_url: "https://10.0.0.4:2380",
+                timeline: "t",
+                end: 9,
+            },
         ];
         assert_eq!(notices.0, Notices::from_iter(expected).0);
         assert!(!notices.has(Notice::Removed("https://10.0.0.1:2380")));

@@ -7,6 +7,29 @@ use quorate_base::shell::{Target, command};
 /// The shell fills in the token, because anyone can read the advice on `/readyz`.
 const TOKEN_FLAG: &str = r#"--initial-cluster-token="${ETCD_INITIAL_CLUSTER_TOKEN:-etcd-cluster}""#;
 
+/// How to let the restore continue without a dead replica.
+pub(super) fn forget(archive: &ArchiveSettings, replica: &Peer) -> String {
+    let url = archive.url.to_string();
+    let mut words = vec!["archive", "forget", &url];
+    words.extend(
+        replica
+            .urls
+            .iter()
+            .take(1)
+            .flat_map(|it| ["--peer-url", it.as_str()]),
+    );
+    words.extend(
+        archive
+            .uses_machine_role
+            .then_some("--archive-machine-role"),
+    );
+    format!(
+        ". That replica could have taken a vote, and have writes that the archive lacks. If its machine is gone for good, \
+         run this once, and the restore continues: {}",
+        command(&Target::NONE, words)
+    )
+}
+
 /// How to restore this member by hand. The command comes last, so that it is easy to copy.
 pub(super) fn advice(
     config: &Config,

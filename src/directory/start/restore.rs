@@ -34,7 +34,7 @@
 //!   the new ones. After several, a majority could consist of members that neither the archive nor any flag names. No
 //!   member can detect that. To make it less likely, all listed members must answer too, unless they were removed. A
 //!   learner or a removed member that has the old cluster's data blocks the restore. So does a silent replica, because
-//!   swaps make such changes without an operator.
+//!   swaps make such changes without an operator. Only an operator can declare it dead, with `quorate archive forget`.
 //!
 //! # Crashes
 //!
@@ -214,6 +214,9 @@ impl Restoring<'_> {
         if !self.facts.round.is_archive_due || !self.facts.has_fixed_list() || has_data {
             return Ok(());
         }
+        if self.silent_replica().is_some() && !self.facts.round.has_notices {
+            return Err(Step::Ask(Question::Notices));
+        }
         let tip = self.tip()?;
         // Don't chase a cluster that is still uploading.
         let is_still = self.restore.earlier_tip.as_ref() == Some(tip);
@@ -221,6 +224,16 @@ impl Restoring<'_> {
             true => Err(Step::Stage(Stage::Rebuild(tip.clone()))),
             false => Ok(()),
         }
+    }
+
+    /// A silent replica, if only such members hold up the restore. A StatefulSet brings its replicas back by itself.
+    fn silent_replica(&self) -> Option<&Peer> {
+        let doubted = || (self.roll.answers.iter()).filter(|it| !matches!(it.1, Answer::Empty(_)));
+        let is_silent_replica = |(peer, answer): &(Peer, Answer)| {
+            matches!(answer, Answer::Silent(_)) && peer.is_among(&self.restore.record.replicas)
+        };
+        let applies = self.facts.has_fixed_list() && self.own.plan.is_none();
+        Some(&doubted().next()?.0).filter(|_| applies && doubted().all(is_silent_replica))
     }
 
     /// The step of a member that holds a plan.
@@ -299,7 +312,10 @@ impl Restoring<'_> {
         let age = facts.since(facts.pass.began);
         Step::Wait(Wait {
             reason: format!("waiting to restore the archive: {cause}"),
-            advice: manual::advice(facts.config, self.archive, &self.own.member, members),
+            advice: match self.silent_replica() {
+                Some(replica) => manual::forget(self.archive, replica),
+                None => manual::advice(facts.config, self.archive, &self.own.member, members),
+            },
             is_early: !is_stuck && self.facts.recent_failure().is_none(),
             is_expected,
             pause: PAUSE,

@@ -4,7 +4,7 @@
 //! and all reach the same result from the archive and those lists.
 
 use super::answer::{Answer, Listed, Status};
-use super::plan::Peer;
+use super::plan::{Peer, Tip};
 use quorate_archive::notices::{Notice, Notices};
 use quorate_base::types::{ClusterId, NodeId};
 use std::collections::BTreeSet;
@@ -22,6 +22,8 @@ pub struct Record {
     pub ids: BTreeSet<NodeId>,
     pub notices: Notices,
     pub cluster: Option<ClusterId>,
+    /// Where the archive ended.
+    pub tip: Option<Tip>,
 }
 
 pub(super) struct Roll {
@@ -36,6 +38,21 @@ pub(super) struct Roll {
 }
 
 impl Record {
+    /// Whether `peer` is a replica that an operator has declared dead. It is still asked, but only data holds up the restore.
+    fn has_forgotten(&self, peer: &Peer) -> bool {
+        let has_notice = |peer_url: &String| {
+            self.tip.as_ref().is_some_and(|Tip { timeline, end }| {
+                self.notices.has(Notice::Gone {
+                    peer_url,
+                    timeline,
+                    end: *end,
+                })
+            })
+        };
+        let mut replicas = self.replicas.iter().filter(|it| it.is(peer));
+        replicas.any(|it| it.urls.iter().any(has_notice))
+    }
+
     /// Whether `peer` has left the cluster, or has moved to another URL. Its ID shows that only if it is a founder, so
     /// running members also post notices.
     fn has_removed(&self, peer: &Peer, listed: &[&Listed]) -> bool {
@@ -58,7 +75,7 @@ pub(super) fn call(record: &Record, own: &Status, answers: &[(Peer, Answer)]) ->
     };
     let statuses = answers.iter().filter_map(|it| status_of(&it.0));
     let listed = Vec::from_iter(statuses.chain([own]).flat_map(|it| &it.listed));
-    let is_removed = |peer: &Peer| record.has_removed(peer, &listed);
+    let is_removed = |peer: &Peer| record.has_removed(peer, &listed) || record.has_forgotten(peer);
     // `first`, everyone whom their flags list, and so on.
     let named_by = |first: &[Peer]| {
         let (mut named, mut queue) = (Vec::new(), Vec::from_iter(first));
@@ -76,14 +93,9 @@ pub(super) fn call(record: &Record, own: &Status, answers: &[(Peer, Answer)]) ->
         }
         named
     };
-    let required = named_by(
-        &[
-            &record.voters[..],
-            &record.replicas[..],
-            std::slice::from_ref(me),
-        ]
-        .concat(),
-    );
+    let replicas = record.replicas.iter().filter(|it| !is_removed(it));
+    let first = record.voters.iter().chain(replicas).chain([me]);
+    let required = named_by(&Vec::from_iter(first.cloned()));
     // Start from the voters alone, which are the same for every member.
     let mut members = match record.voters.is_empty() {
         true => required.clone(),
@@ -186,6 +198,7 @@ mod tests {
             ids: founders.chars().map(NodeId::from).collect(),
             notices: urls.iter().map(|it| Notice::Removed(it)).collect(),
             cluster: Some(LOST_CLUSTER),
+            tip: None,
         }
     }
 
@@ -225,6 +238,36 @@ mod tests {
                 assert_eq!(found, (members.into(), awaited.into()), "{case}, for {own}");
             }
         }
+    }
+
+    #[test]
+    fn forgotten_replica_may_be_silent_for_one_restore_but_must_not_have_data() {
+        let awaited = |forgotten: &str, end, machines: [&str; 2]| {
+            let (peer_url, timeline) = (&format!("http://{forgotten}"), "t");
+            let record = Record {
+                notices: Notices::from_iter([Notice::Gone {
+                    peer_url,
+                    timeline,
+                    end: 9,
+                }]),
+                tip: Some(Tip {
+                    timeline: timeline.to_owned(),
+                    end,
+                }),
+                ..record(["12", "r", "", ""])
+            };
+            let roll = call(&record, &status("1:12r"), &machines.map(answer));
+            let doubted = (roll.answers.iter()).filter(|it| !matches!(it.1, Answer::Empty(_)));
+            names(doubted.map(|it| &it.0))
+        };
+        assert_eq!(awaited("r", 9, ["2:12r", "r?"]), "");
+        assert_eq!(awaited("r", 9, ["2:12r", "r!"]), "r");
+        assert_eq!(awaited("r", 10, ["2:12r", "r?"]), "r");
+        assert_eq!(
+            awaited("2", 9, ["2?", "r:12r"]),
+            "2",
+            "a voter is never forgotten"
+        );
     }
 
     #[test]

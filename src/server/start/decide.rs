@@ -157,7 +157,9 @@ impl<'a> Starter<'a> {
             Question::Peers { peers, decisive } => self.ask_peers(peers, &decisive).await,
             Question::Roster(initial) => join::find_cluster(start, &initial, facts).await,
             Question::Notices => {
-                facts.restore.record.notices = restorer?.source.notices_if_quick().await;
+                if let Some(notices) = restorer?.source.notices_if_quick().await {
+                    facts.restore.record.notices = notices;
+                }
                 facts.round.has_notices = true;
             }
             Question::Timelines => return Ok(Box::pin(restorer?.list(facts)).await.err()),

@@ -111,7 +111,11 @@ impl Site {
             (page.contains("waiting to restore") && page.contains(cause)).then_some(page)
         })
         .await;
-        assert!(page.contains("run: quorate snapshot restore "), "{page}");
+        let commands = [
+            "run: quorate snapshot restore ",
+            ": quorate archive forget ",
+        ];
+        assert!(commands.iter().any(|it| page.contains(it)), "{page}");
         assert!(!self.cluster.data_dir(number).join("member").exists());
         page
     }
@@ -262,6 +266,23 @@ async fn a_silent_replica_holds_up_the_restore_and_an_empty_one_gets_no_vote() {
     site.start(&[2]);
     assert_eq!(site.has(0, "later").await, site.has(3, "later").await);
     site.cluster.voters_become(&[0, 1, 3]).await;
+}
+
+#[tokio::test]
+async fn the_printed_command_lets_the_restore_continue_without_a_dead_replica() {
+    let mut site = Site::new(3, 4);
+    site.start(&[0, 1, 2]);
+    site.cluster.put(0, "k", "v").await;
+    site.cluster.add_replica(3).await;
+    site.put_and_archive("later").await;
+    site.lose(&[0, 1, 2]);
+    site.start(&[0, 1, 2]);
+    let page = site.waits(0, "archive forget").await;
+    let (_, printed) = page.split_once(": quorate ").unwrap();
+    let words = printed.lines().next().unwrap().split(' ');
+    let output = command(BINARY.as_ref()).args(words).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(site.has(0, "later").await, site.has(2, "later").await);
 }
 
 /// n1 of three was replaced with n3, and the others' flags weren't changed.

@@ -72,11 +72,11 @@ impl Source<'_> {
         Ok(!listed.context("cannot read the archive")?.is_empty())
     }
 
-    /// The archive's notices, or none if the bucket doesn't answer at once.
-    pub(in crate::start) async fn notices_if_quick(&self) -> Notices {
+    /// The archive's notices, if the bucket answers at once.
+    pub(in crate::start) async fn notices_if_quick(&self) -> Option<Notices> {
         let read = async { self.open().ok()?.notices().await.ok() };
         let read = timeout(NOTICES_TIMEOUT, Box::pin(read)).await;
-        read.ok().flatten().unwrap_or_default()
+        read.ok().flatten()
     }
 
     /// Fails unless exactly one timeline is the newest.
@@ -154,6 +154,7 @@ impl Source<'_> {
             let record = Record {
                 notices: notices.context("cannot read the archive")?,
                 cluster: filled.what.cluster,
+                tip: Some(tip.clone()),
                 ..membership(&state, &env)?
             };
             Ok((Rebuilt { tip, state, filled }, record))
