@@ -13,7 +13,7 @@
 //! | [`start`] | decides how a member starts, and with which data |
 //! | [`staging`] | where new data is assembled, so that a kill never leaves half a member |
 //! | [`restore`] [`from_archive`] [`from_etcd`] | data from a snapshot file, from the archive, or from etcd's data directory |
-//! | [`provisional`] | the first revision of members that restore a file separately |
+//! | [`provisional`] | the first revision of restored members |
 //! | [`rescue`] `rescue_losses` | builds a backup from damaged data directories; reports what the backup lacks |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 

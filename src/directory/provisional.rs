@@ -1,4 +1,4 @@
-//! The provisional revision at which members start if they have restored a file separately.
+//! The provisional revision at which restored members start, until their first leader has read its clock.
 //!
 //! The ID of the state's [`Restoration`] ends with a hash of the provisional revision. So the mark reaches members that join
 //! empty, survives crashes and repairs, and stops matching when the jump compacts the history.

@@ -1,12 +1,12 @@
 //! Turns a snapshot file into an initial member's data directory. Every member of the new cluster restores the same
 //! file.
 
+use super::staging::{Bump, Staging, revision_of};
 pub use super::staging::{Filled, Made};
-use super::staging::{Staging, revision_of};
 use crate::data_dir::sync_parent;
 use crate::{InitialCluster, NewCluster};
 use anyhow::{Context, ensure};
-use quorate_archive::revisions::{first_unused, provisional};
+use quorate_archive::revisions::provisional;
 use quorate_base::config::Config;
 use quorate_base::env::private::Handover;
 use quorate_base::env::{Disk, DiskFile, Env, disk};
@@ -32,7 +32,7 @@ pub struct Restore {
     /// The new member's name, data directory, initial cluster and token.
     pub config: Config,
     pub skip_hash_check: bool,
-    /// The amount to add to the revision. If it is above 0, all older revisions count as compacted.
+    /// The [least](Bump::AtLeast) amount to add to the revision.
     pub bump_revision: Revision,
     /// Accepts a rescued backup that may have missed `auth enable`.
     pub is_without_auth: bool,
@@ -66,16 +66,8 @@ pub type Restored = Made<Option<Imported>>;
 
 /// `quorate snapshot restore FILE`. Blocking. If the backup is unusable, the data directory is left as it was.
 pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<Restored> {
-    plan.check_auth(env.disk.as_ref())?;
-    make(&plan.config, plan.bump_revision, env, |state| {
-        fill(
-            env.disk.as_ref(),
-            &plan.backup,
-            !plan.skip_hash_check,
-            state,
-            report,
-        )
-    })
+    let revoked = KeptRevocations::default();
+    restore_with_bump(plan, &revoked, |_| Ok(plan.bump_revision), env, report)
 }
 
 /// Like [`restore`], but the function `bump` replaces the plan's bump. It is called with the backup's revision, once
@@ -83,29 +75,6 @@ pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<
 pub fn restore_with_bump(
     plan: &Restore,
     revoked: &KeptRevocations,
-    bump: impl FnOnce(Revision) -> anyhow::Result<Revision>,
-    env: &Env,
-    report: Report<'_>,
-) -> anyhow::Result<Restored> {
-    restore_as(plan, revoked, false, bump, env, report)
-}
-
-/// Like [`restore`], if neither a flag nor an archive chooses the revision. The cluster continues at the clock.
-pub fn restore_to_the_clock(
-    plan: &Restore,
-    env: &Env,
-    report: Report<'_>,
-) -> anyhow::Result<Restored> {
-    let cluster = NewCluster::of(&InitialCluster::of(&plan.config))?;
-    let bump = |revision| anyhow::Ok(first_revision(revision, &cluster, env) - revision);
-    let revoked = KeptRevocations::default();
-    restore_as(plan, &revoked, has_several(&cluster), bump, env, report)
-}
-
-fn restore_as(
-    plan: &Restore,
-    revoked: &KeptRevocations,
-    is_provisional: bool,
     bump: impl FnOnce(Revision) -> anyhow::Result<Revision>,
     env: &Env,
     report: Report<'_>,
@@ -121,13 +90,7 @@ fn restore_as(
         revision.set(revision_of(state)?);
         anyhow::Ok(filled)
     };
-    make_as(
-        &plan.config,
-        is_provisional,
-        |_| bump(revision.get()),
-        env,
-        read,
-    )
+    make_with_bump(&plan.config, |_| bump(revision.get()), env, read)
 }
 
 /// Whether etcd itself wrote this snapshot. Restoring it is a migration, in which watchers expect to resume, so it keeps
@@ -139,19 +102,6 @@ pub fn is_written_by_etcd(disk: &dyn Disk, backup: &Path) -> bool {
     };
     // Quorate's files have no position in etcd's log.
     read().is_ok_and(|it| it.applied > 0)
-}
-
-/// The revision at which `cluster` starts if nothing chooses one. Clients are known to have seen the revision `known`. Only
-/// a sole member uses its clock, because all members must get the same result.
-fn first_revision(known: Revision, cluster: &NewCluster, env: &Env) -> Revision {
-    match has_several(cluster) {
-        true => provisional(known),
-        false => first_unused(known, env.clock.unix_ms()),
-    }
-}
-
-fn has_several(cluster: &NewCluster) -> bool {
-    cluster.members.len() > 1
 }
 
 /// Restores a snapshot during startup, for the Helm chart's `startFromSnapshot`. `archived` is the highest revision that
@@ -170,11 +120,10 @@ pub fn at_start(
         "{} exists",
         member_dir.display()
     );
-    let mut staging = Staging::open(data_dir, env)?;
+    let staging = Staging::open(data_dir, env)?;
     check_auth(disk, backup, "repeat the rescue")?;
     let is_migration = archived == 0 && is_written_by_etcd(disk, backup);
     let is_kept = keeps_revisions || is_migration;
-    staging.is_provisional = !is_kept && has_several(new_cluster);
     let revision: Cell<Revision> = Cell::new(0);
     let read = |state: &Path| {
         let filled = fill(disk, backup, true, state, report)?;
@@ -182,8 +131,8 @@ pub fn at_start(
         anyhow::Ok(filled)
     };
     let bump = |_: &Option<Imported>| {
-        let first = first_revision(archived.max(revision.get()), new_cluster, env);
-        anyhow::Ok(if is_kept { 0 } else { first - revision.get() })
+        let bump = provisional(archived.max(revision.get())) - revision.get();
+        anyhow::Ok(Bump::AtLeast(if is_kept { 0 } else { bump }))
     };
     let made = staging.build(new_cluster, bump, None, read)?;
     staging.install()?;
@@ -201,23 +150,22 @@ pub fn make<T>(
     env: &Env,
     fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
 ) -> anyhow::Result<Made<T>> {
-    make_with_bump(config, |_| Ok(bump_revision), env, fill)
+    make_as(config, |_| Ok(Bump::Exactly(bump_revision)), env, fill)
 }
 
-/// Like [`make`], for a revision bump that depends on what `fill` has restored.
+/// Like [`make`], but `bump` returns the [least](Bump::AtLeast) amount to add to the revision that `fill` has restored.
 pub fn make_with_bump<T>(
     config: &Config,
     bump: impl FnOnce(&T) -> anyhow::Result<Revision>,
     env: &Env,
     fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
 ) -> anyhow::Result<Made<T>> {
-    make_as(config, false, bump, env, fill)
+    make_as(config, |it| bump(it).map(Bump::AtLeast), env, fill)
 }
 
 fn make_as<T>(
     config: &Config,
-    is_provisional: bool,
-    bump: impl FnOnce(&T) -> anyhow::Result<Revision>,
+    bump: impl FnOnce(&T) -> anyhow::Result<Bump>,
     env: &Env,
     fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
 ) -> anyhow::Result<Made<T>> {
@@ -238,8 +186,7 @@ fn make_as<T>(
         );
     }
     let handovers = [Layout::Member, Layout::Restoring].map(|it| Handover::of(&it.under(data_dir)));
-    let mut staging = Staging::open(data_dir, env)?;
-    staging.is_provisional = is_provisional;
+    let staging = Staging::open(data_dir, env)?;
     // Change the owner now, and not only at the end. Otherwise a restore that runs as root and is killed would leave a
     // directory that the next restore might have no permission to use.
     handovers.iter().flatten().for_each(Handover::apply);

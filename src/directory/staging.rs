@@ -35,6 +35,15 @@ pub struct Filled<T> {
     pub what: T,
 }
 
+/// How much a restore adds to the revision. If that is above 0, all older revisions count as compacted.
+#[derive(Clone, Copy, Debug)]
+pub enum Bump {
+    /// Above 0, the revision is [provisional], and the first leader raises it to the clock.
+    AtLeast(Revision),
+    /// As in release 0.2.0, whose members would get another origin for a provisional revision.
+    Exactly(Revision),
+}
+
 /// A new member.
 #[derive(Clone, Debug)]
 pub struct Made<T> {
@@ -59,8 +68,6 @@ pub struct Staging {
     env: Env,
     data_dir: PathBuf,
     dir: PathBuf,
-    /// Whether the first revision is [provisional].
-    pub is_provisional: bool,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -72,7 +79,6 @@ impl Staging {
             env: env.clone(),
             data_dir: data_dir.to_owned(),
             dir,
-            is_provisional: false,
         })
     }
 
@@ -114,15 +120,15 @@ impl Staging {
     pub fn build<T>(
         &self,
         new_cluster: &NewCluster,
-        bump: impl FnOnce(&T) -> anyhow::Result<Revision>,
+        bump: impl FnOnce(&T) -> anyhow::Result<Bump>,
         etcd_log_end: Option<(u64, u64)>,
         fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
     ) -> anyhow::Result<Made<T>> {
         let build = || {
             let state = self.start_over()?;
             let filled = fill(&state)?;
-            let bump_revision = bump(&filled.what)?;
-            self.finish(&state, new_cluster, bump_revision, etcd_log_end, filled)
+            let bump = bump(&filled.what)?;
+            self.finish(&state, new_cluster, bump, etcd_log_end, filled)
         };
         build().map_err(|error| match self.discard() {
             Ok(()) => error,
@@ -138,7 +144,7 @@ impl Staging {
         &self,
         state: &Path,
         new_cluster: &NewCluster,
-        bump_revision: Revision,
+        bump: Bump,
         etcd_log_end: Option<(u64, u64)>,
         filled: Filled<T>,
     ) -> anyhow::Result<Made<T>> {
@@ -147,9 +153,11 @@ impl Staging {
             bootstrap_entry(&new_cluster.members)?,
             StateOptions::default(),
         );
-        let origin = origin(&filled, bump_revision, self.is_provisional);
+        let (Bump::AtLeast(bump_revision) | Bump::Exactly(bump_revision)) = bump;
+        let is_provisional = matches!(bump, Bump::AtLeast(1..));
+        let origin = origin(&filled, bump_revision, is_provisional);
         let mut id = origin ^ new_cluster.cluster;
-        if self.is_provisional {
+        if is_provisional {
             id = provisional::marked(id, revision_of(state)?.saturating_add(bump_revision));
         }
         // A takeover from etcd loses no writes.
@@ -253,7 +261,7 @@ fn origin<T>(filled: &Filled<T>, bump: Revision, is_provisional: bool) -> u64 {
     }
     hash.update(&bump.to_be_bytes());
     if is_provisional {
-        // A member that was given the same revision by a flag would serve clients before the jump.
+        // A member that 0.2.0 has restored at the same revision would serve clients before the jump.
         hash.update(b"provisional");
     }
     crate::first_eight(&hash.finalize()).max(1)

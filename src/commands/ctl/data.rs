@@ -17,7 +17,7 @@ use super::rescue::RescueOptions;
 use super::restore_revision::{Asked, Chosen};
 use super::{terminal, usage};
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use quorate_archive::revisions::REVISION_MAX;
+use quorate_archive::revisions::{REVISION_MAX, provisional};
 use quorate_base::config::{
     self, BucketUrl, Config, ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION, Start,
 };
@@ -27,8 +27,7 @@ use quorate_base::types::HexId;
 use quorate_directory::data_dir::is_etcds;
 use quorate_directory::from_etcd::EtcdDataDir;
 use quorate_directory::restore::{
-    Made, Restore, hash_kv, inspect, is_written_by_etcd, make, restore, restore_to_the_clock,
-    restore_with_bump,
+    Made, Restore, hash_kv, inspect, is_written_by_etcd, make_with_bump, restore_with_bump,
 };
 use quorate_etcd_files::{EtcdError, HashKv, Imported};
 use quorate_store::backup::Report;
@@ -106,16 +105,16 @@ struct RestoreOptions {
     /// Ignore the SHA-256 at the end of the backup. Damage to a backup in etcd's format can then go unnoticed.
     #[arg(long)]
     skip_hash_check: bool,
-    /// How much to increase the latest revision after restore. Without it, a Quorate backup or archive continues far above
-    /// its last revision, and the earlier ones count as compacted. Files that etcd wrote keep their revisions, and so
-    /// does any snapshot under the names etcdutl and etcdctl.
+    /// The least amount to add to the latest revision. The cluster continues at the clock if that is higher, and earlier
+    /// revisions count as compacted. A Quorate backup or archive does that without this flag too. Files that etcd wrote
+    /// need it, and so does any snapshot under the names etcdutl and etcdctl.
     #[arg(long, value_parser = clap::value_parser!(i64).range(0..1 << 40))]
     bump_revision: Option<i64>,
     /// Mark all earlier revisions as compacted (required if --bump-revision > 0, disallowed
     /// otherwise).
     #[arg(long)]
     mark_compacted: bool,
-    /// Start at exactly this revision, and mark all earlier ones as compacted. It overrides --bump-revision. A restore
+    /// Continue above this revision, and mark all earlier ones as compacted. It overrides --bump-revision. A restore
     /// prints it for the other members.
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..REVISION_MAX))]
     continue_at: Option<i64>,
@@ -400,24 +399,20 @@ fn restore_file(
             anyhow::Ok(chosen.bump)
         };
         restore_with_bump(&plan, &revoked, bump, env, report)?
-    } else if asked.continue_at.is_some() {
-        restore_with_bump(
-            &plan,
-            &revoked,
-            |revision| asked.literal(revision),
-            env,
-            report,
-        )?
-    } else if as_etcd
+    } else if asked.continue_at.is_some()
+        || as_etcd
         || asked.keeps_revisions
         || options.bump_revision.is_some()
         || is_written_by_etcd(env.disk.as_ref(), &plan.backup)
     {
-        restore(&plan, env, report)?
+        if asked.bump > 0 || asked.continue_at.is_some() {
+            chosen.warnings += "this revision is a minimum, and the cluster raises it to the clock when it starts\n";
+        }
+        restore_with_bump(&plan, &revoked, |it| asked.literal(it), env, report)?
     } else {
         chosen.warnings += "the cluster takes its next revision from the clock, because clients may have seen revisions after \
                             the backup's. Earlier revisions count as compacted. To keep them, restore with --keep-revisions\n";
-        restore_to_the_clock(&plan, env, report)?
+        restore_with_bump(&plan, &revoked, |it| Ok(provisional(it) - it), env, report)?
     };
     let mut made = made.map(|imported| imported.as_ref().map_or_else(String::new, from_etcd));
     if !chosen.flag.is_empty() {
@@ -445,9 +440,9 @@ fn restore_etcd_directory(
         wal_dir,
         options.leave_v2_keys,
     )?;
-    let made = make(config, options.bump_revision.unwrap_or(0), env, |state| {
-        etcd_dir.fill(state, report)
-    })?;
+    let bump = options.bump_revision.unwrap_or(0);
+    let fill = |state: &Path| etcd_dir.fill(state, report);
+    let made = make_with_bump(config, |_| Ok(bump), env, fill)?;
     Ok(made.map(|moved| {
         let mut text = from_etcd(&moved.imported);
         if let Some(tail) = &moved.tail {

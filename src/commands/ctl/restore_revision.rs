@@ -1,4 +1,4 @@
-//! Chooses the revision at which a restored cluster starts, and the warnings that `snapshot restore` prints about it.
+//! Chooses the lowest revision at which a restored cluster can start, and the warnings that `snapshot restore` prints about it.
 
 use anyhow::{Context, ensure};
 use quorate_archive::Bucket;

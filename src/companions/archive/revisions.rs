@@ -1,8 +1,8 @@
 //! The revision at which a restored cluster continues. Clients use revisions as fencing tokens, so none may repeat.
 //!
-//! Every recovery continues at the clock ([`first_unused`]), so it needn't know about the earlier ones. A restore with an
-//! archive also *reserves* its revision in the bucket. That covers a wrong clock, and lets the other members find the
-//! revision. Reservations are tiny, and retention never deletes them.
+//! Every recovery continues at the clock of its first start ([`first_unused`]), so it needn't know about the earlier ones.
+//! A restore with an archive also *reserves* a minimum in the bucket. That covers a wrong clock, and lets the other members
+//! find the minimum. Reservations are tiny, and retention never deletes them.
 
 use super::bucket::{Bucket, BucketError};
 use bytes::Bytes;
@@ -106,7 +106,7 @@ impl UsedRevisions {
             || self.restored.iter().any(|it| soon_after.contains(it))
     }
 
-    /// The first revision of a cluster that is restored from a backup of the revision `restored`.
+    /// The provisional revision of a cluster that is restored from a backup of the revision `restored`.
     pub fn continue_at(&self, restored: Revision, restorer: Restorer, now_ms: u64) -> Revision {
         let highest = self.highest().max(restored);
         let unused = first_unused(highest, now_ms);

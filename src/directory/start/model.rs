@@ -128,6 +128,7 @@ fn plan(token: u8, data: Data, size: usize) -> Plan {
         tip: tip(data),
         entry: data.into(),
         bump: 1,
+        is_provisional: true,
         members: (0..size).map(peer).collect(),
         token: token.to_string(),
     }

@@ -61,6 +61,9 @@ pub struct Plan {
     /// The last restored entry.
     pub entry: u64,
     pub bump: Revision,
+    /// Whether the first leader raises the revision further. It can't if a member runs 0.2.0.
+    #[serde(default)]
+    pub is_provisional: bool,
     /// The new cluster's members. The picker is the first.
     pub members: Vec<Peer>,
     /// The new cluster's token. It is random, which gives each restore its own cluster ID. The configured token isn't
@@ -113,6 +116,7 @@ mod tests {
             },
             entry: 9,
             bump: 1000,
+            is_provisional: true,
             members: vec![peer("a"), peer("b")],
             token: "one".to_owned(),
         }

@@ -237,7 +237,7 @@ impl<'a> Starter<'a> {
             }
             Stage::Rebuild(tip) => Box::pin(restorer?.rebuild(tip, facts)).await,
             Stage::Probe => Box::pin(restorer?.probe(&mut facts.restore)).await,
-            Stage::Pick(members) => Box::pin(restorer?.pick(members, &mut facts.restore)).await,
+            Stage::Pick(members) => Box::pin(restorer?.pick(members, facts)).await,
             Stage::Adopt(plan) => Box::pin(restorer?.adopt(*plan, &mut facts.restore)).await,
             Stage::BackOff(cause) => Err(anyhow::Error::msg(cause)),
             Stage::DropPlan(reason) => {

@@ -14,7 +14,7 @@
 //! | [`ask`] [`mod@fetch`] | asks other members what their directories hold; an HTTP request |
 //! | [`lost_directory`] | a lone member waits for its data directory to return |
 //! | `revocations` | a new data directory gets the revocations that the cluster keeps |
-//! | `provisional` | members that have restored a file separately move on to the clock |
+//! | `provisional` | a restored cluster moves on to the clock |
 //! | [`first_user`] | a root password that applies before the first client |
 //! | [`peer_url`] | a peer URL that differs from the registered one |
 

@@ -1,7 +1,7 @@
-//! Moves a cluster on to the clock after its members have restored a file separately.
+//! Moves a restored cluster on to the clock at its first start.
 //!
-//! Those members share only the file, so they start at a provisional revision, which another recovery may have used too.
-//! Their first leader then proposes a [`Jump`], and no member admits clients before it has applied that entry.
+//! A restore only sets a minimum, because another recovery can run before the restored directory is started. The first leader
+//! proposes a [`Jump`] above that minimum, and no member admits clients before it has applied that entry.
 
 use bytes::Bytes;
 use quorate_archive::revisions::first_unused;

@@ -2,7 +2,7 @@
 
 use super::auto_restore::Site;
 use super::{Archive, QUICK, between, caught_up, metric, succeeded};
-use crate::harness::process::{Server, failure};
+use crate::harness::process::{Place, Server, failure, serve};
 use crate::harness::{eventually, http};
 use quorate::config::Config;
 use quorate_archive::origin::Origin;
@@ -216,20 +216,40 @@ async fn snapshot_file_continues_above_the_archive_and_a_failed_attempt_reserves
     let repeat = restore("second");
     assert!(String::from_utf8_lossy(&repeat.stderr).contains(&format!("--continue-at {first}")));
     let second = first_of(succeeded(repeat)).unwrap();
-    let by_variable = |name: &str, url: Option<&str>| {
-        let mut program = archive.program();
-        program.envs(url.map(|it| ("QUORATE_ARCHIVE", it)));
-        program.args(["snapshot", "restore", &file, "--data-dir"]);
-        succeeded(program.arg(dir.path().join(name)).output().unwrap())
-    };
-    let report = by_variable("third", Some(&archive.url));
+    let mut program = archive.program();
+    program.env("QUORATE_ARCHIVE", &archive.url);
+    program.args(["snapshot", "restore", &file, "--data-dir"]);
+    let report = succeeded(program.arg(dir.path().join("third")).output().unwrap());
     assert!(report.contains("--continue-at"), "{report}");
-    // Restores with and without the archive can alternate.
-    let third = first_of(report).unwrap();
-    let without = first_of(by_variable("fourth", None)).unwrap();
-    let last = first_of(succeeded(restore("fifth"))).unwrap();
-    let all = [3, first, second, third, without, last];
+    let all = [3, first, second, first_of(report).unwrap()];
     assert!(all.is_sorted_by(|one, next| one < next), "{all:?}");
+}
+
+#[tokio::test]
+async fn restores_from_the_archive_take_the_clock_at_their_first_start() {
+    let (archive, flags) = (Archive::in_directory(), [QUICK, "--archive-auto-restore"]);
+    let mut member = Server::start(archive.member(), &flags);
+    member.wait_for_log("the archive is empty");
+    let put = |member: &Server| -> i64 {
+        let answer = member.text(&["put", "k", "v", "-w", "json"]);
+        let answer: serde_json::Value = answer.parse().unwrap();
+        answer["header"]["revision"].as_i64().unwrap()
+    };
+    put(&member);
+    caught_up(&member).await;
+    member.kill();
+    let prepared = Place::new();
+    let data_dir = format!("--data-dir={}", prepared.data_dir.display());
+    succeeded(archive.run(&["snapshot", "restore"], &[&data_dir]));
+    fs::remove_dir_all(&member.place.data_dir).unwrap();
+    member.spawn_again(archive.member(), &flags);
+    member.wait_for_log("raised the restored revision");
+    member.becomes_ready();
+    let seen = put(&member);
+    member.kill();
+    let late = Server::spawn(serve(), prepared, &[]);
+    late.becomes_ready();
+    assert!(put(&late) > seen);
 }
 
 #[tokio::test]

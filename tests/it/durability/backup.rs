@@ -330,7 +330,8 @@ async fn bumped_revision_is_higher_than_any_that_clients_have_seen() {
         ..Default::default()
     };
     let after = cluster.kv(0).range(after).await.unwrap().into_inner();
-    assert_eq!(after.kvs[0].mod_revision, 1_003);
+    // The bump is a minimum, and the clock is far above it.
+    assert!(after.kvs[0].mod_revision > 1 << 50);
 }
 
 #[tokio::test]

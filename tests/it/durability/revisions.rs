@@ -51,7 +51,7 @@ fn named(name: &str) -> Command {
     program
 }
 
-/// Returns the revision at which the member will start.
+/// Returns the revision that the restore prints.
 fn restore(program: &str, file: &Path, place: &Place, flags: &[&str]) -> i64 {
     let mut restore = named(program);
     restore.args(["snapshot", "restore"]).arg(file).args(flags);
@@ -192,11 +192,43 @@ fn restored_members_jump_with_authentication_on() {
 }
 
 #[test]
-fn members_stay_at_a_revision_that_a_flag_has_chosen() {
+fn directory_that_is_started_late_continues_above_a_recovery_in_between() {
+    let (old, file, mut seen) = backed_up();
+    let archive = old.place.data_dir.with_extension("archive");
+    std::fs::create_dir(&archive).unwrap();
+    let archive = format!("--archive=file://{}", archive.display());
+    // Kubernetes' manual advises this bump.
+    let bump = ["--bump-revision=1000000000", "--mark-compacted"];
+    let prepared = [
+        ("quorate", &[][..]),
+        ("quorate", &[archive.as_str()]),
+        ("quorate", &["--continue-at=1000"]),
+        ("quorate", &bump),
+        ("etcdutl", &bump),
+    ]
+    .map(|(program, flags)| {
+        let place = Place::new();
+        restore(program, &file, &place, flags);
+        place
+    });
+    for place in prepared {
+        let mut member = started(serve(), place, &[]);
+        seen = assert_continues_above(&member, seen) + 1;
+        // Only the first start jumps.
+        member.kill();
+        member.spawn_again(serve(), &[]);
+        member.becomes_ready();
+        assert_eq!(put(&member), seen);
+    }
+}
+
+#[test]
+fn members_continue_above_a_minimum_that_is_ahead_of_the_clock() {
+    const MINIMUM: i64 = 1 << 55;
     let (_old, file, _) = backed_up();
-    let flags = ["--bump-revision=1000000000000", "--mark-compacted"];
-    let (members, _) = Server::three_at(restored_three(&file, &flags).0, serve);
-    assert_eq!(put(&members[0]), 1_000_000_000_003);
+    let flag = format!("--continue-at={MINIMUM}");
+    let (members, _) = Server::three_at(restored_three(&file, &[&flag]).0, serve);
+    assert_continues_above(&members[0], MINIMUM);
 }
 
 #[test]

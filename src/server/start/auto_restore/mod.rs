@@ -13,7 +13,9 @@ use quorate_base::config::ArchiveSettings;
 use quorate_base::telemetry::time_text;
 use quorate_base::types::HexId;
 use quorate_directory::Deployment;
-use quorate_directory::start::{Facts, Peer, Plan, Restore, Status, Tip, start_empty_setting};
+use quorate_directory::start::{
+    Answer, Facts, Peer, Plan, Restore, Status, Tip, start_empty_setting,
+};
 use source::{Rebuilt, Source};
 use workspace::Workspace;
 
@@ -114,21 +116,25 @@ impl<'a> Restorer<'a> {
     pub(super) async fn pick(
         &mut self,
         members: Vec<Peer>,
-        restore: &mut Restore,
+        facts: &mut Facts<'_>,
     ) -> anyhow::Result<()> {
         let rebuilt = self.rebuilt.as_ref().context("nothing is rebuilt")?;
         let (point, random) = (
             rebuilt.filled.what.point,
             self.source.start.env.randomness.next_u64(),
         );
+        // Only members of 0.2.0 show no list.
+        let is_older =
+            |it: &Answer| matches!(it, Answer::Empty(status) if status.listed.is_empty());
         let plan = Plan {
             tip: rebuilt.tip.clone(),
             entry: point.index,
             bump: Box::pin(self.source.reserve(point)).await?,
+            is_provisional: !facts.answers.iter().any(|it| is_older(&it.1)),
             members,
             token: format!("restored-{random:016x}"),
         };
-        self.adopt(plan, restore).await
+        self.adopt(plan, &mut facts.restore).await
     }
 
     /// Stages the plan. The other members learn of it only once it is durable.

@@ -12,7 +12,7 @@ use quorate_base::types::Revision;
 use quorate_directory::NewCluster;
 use quorate_directory::data_dir::{Contents, may_be_data, sync_parent};
 use quorate_directory::from_archive::Reached;
-use quorate_directory::staging::{Filled, Staging};
+use quorate_directory::staging::{Bump, Filled, Staging};
 use quorate_directory::start::{Peer, Plan};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -141,7 +141,11 @@ impl Workspace {
         state: PathBuf,
         filled: Filled<Reached>,
     ) -> anyhow::Result<Revision> {
-        let (json, bump) = (serde_json::to_vec_pretty(plan)?, plan.bump);
+        let json = serde_json::to_vec_pretty(plan)?;
+        let bump = match plan.is_provisional {
+            true => Bump::AtLeast(plan.bump),
+            false => Bump::Exactly(plan.bump),
+        };
         self.with(move |staging, disk, data_dir| {
             write_file_durably(disk, &data_dir.join(Layout::Restoring).join(PLAN), &json)?;
             let made = staging.finish(&state, &new_cluster, bump, None, filled)?;

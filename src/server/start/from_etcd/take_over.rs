@@ -10,7 +10,7 @@ use quorate_base::layout::Layout;
 use quorate_base::sha256::Sha256;
 use quorate_directory::NewCluster;
 use quorate_directory::from_etcd::EtcdDataDir;
-use quorate_directory::staging::Staging;
+use quorate_directory::staging::{Bump, Staging};
 use quorate_directory::start::{Answer, Peer, TakeoverStatus};
 use quorate_node::Pages;
 use std::path::Path;
@@ -137,7 +137,7 @@ impl<'a> Takeover<'a> {
         let build = move || {
             staging.build(
                 &new_cluster,
-                |_| Ok(0),
+                |_| Ok(Bump::Exactly(0)),
                 Some(end),
                 |state| etcd_dir.fill(state, &mut report),
             )
