@@ -38,6 +38,8 @@ pub trait Reporter: Send + Sync {
     fn certificate_uses(&self) -> Vec<CertificateUse>;
     /// The revocations that this member's ports keep.
     fn revocation_records(&self) -> Vec<RevocationRecord>;
+    /// Completes once those records have more entries than at the time of this call.
+    fn next_revocation(&self) -> BoxFuture<'static, ()>;
 }
 
 /// The unanswered calls of [`Inspector::ask_others`], at most one per member.

@@ -107,6 +107,7 @@ pub(super) async fn member(
         progress_log: TaskSet::new(),
         alone: None,
         founders: Vec::new(),
+        late_revocations: TaskSet::new(),
         failure: None,
     };
     let ended = Box::pin(member.live()).await;
@@ -134,6 +135,8 @@ struct Member<'a> {
     alone: Option<DirectoryId>,
     /// The peer URLs of the other initial members, until this one has asked them for their revocations.
     founders: Vec<Vec<String>>,
+    /// Reads the archive's revocations, if the bucket was down at the first start.
+    late_revocations: TaskSet<()>,
     /// Why serving has ended, if that wasn't asked for.
     failure: Option<anyhow::Error>,
 }
@@ -181,7 +184,8 @@ impl Member<'_> {
         let Some(mode) = unless_stopped(&self.start, decided).await? else {
             return Ok(Phase::Stopped);
         };
-        let inherited = revocations::inherit(&self.start, &mode, &self.ports.certificates);
+        let (tls, late) = (&self.ports.certificates, &mut self.late_revocations);
+        let inherited = revocations::inherit(&self.start, &mode, tls, late);
         let Some(founders) = unless_stopped(&self.start, Box::pin(inherited)).await? else {
             return Ok(Phase::Stopped);
         };

@@ -117,12 +117,22 @@ impl LiveTrust {
 
     /// Completes once the record has entries that aren't saved.
     pub async fn has_unsaved_revocations(&self) {
+        self.record_becomes(|it| !it.is_saved()).await;
+    }
+
+    /// Completes once the record has more entries than at the time of this call.
+    pub fn next_revocation(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (trust, before) = (self.clone(), self.record.count());
+        async move { trust.record_becomes(move |it| it.count() > before).await }
+    }
+
+    async fn record_becomes(&self, is_met: impl Fn(&RevocationRecord) -> bool) {
         let waker = self.live.listen();
         poll_fn(|context| {
             waker.register(context.waker());
-            match self.record.is_saved() {
-                true => Poll::Pending,
-                false => Poll::Ready(()),
+            match is_met(&self.record) {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
             }
         })
         .await;

@@ -82,9 +82,14 @@ impl RevocationRecord {
         text(&self.state.lock().entries)
     }
 
+    /// The number of entries. It only ever rises.
+    pub fn count(&self) -> usize {
+        count(&self.state.lock().entries)
+    }
+
     /// Adds the entries of another record, and returns whether any was new. `None` if its text is damaged.
     pub(super) fn merge(&self, text: &[u8]) -> Option<bool> {
-        let before = count(&self.state.lock().entries);
+        let before = self.count();
         Some(count(&self.add(&parse(text)?)) > before)
     }
 

@@ -15,6 +15,8 @@ use super::restored;
 use super::self_check::{Certificates, Process, SelfCheck};
 use super::settings;
 use super::verdict::{self, KINDS};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use quorate_base::commit;
 use quorate_base::config::{Config, QUORATE_VERSION};
@@ -26,6 +28,7 @@ use quorate_proto::peer::{CertificateUse, Condition, RevocationRecord};
 use quorate_store::mvcc::Quota;
 use serde_json::json;
 use std::collections::VecDeque;
+use std::future::pending;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -269,6 +272,17 @@ impl Monitor {
             text: trust.record().text().into(),
         });
         records.collect()
+    }
+
+    /// Completes once a port keeps more revocations than at the time of this call.
+    pub fn next_revocation(&self) -> BoxFuture<'static, ()> {
+        let ports = self.own.tls.trusts().map(|it| it.1.next_revocation());
+        let mut ports = FuturesUnordered::from_iter(ports);
+        Box::pin(async move {
+            if ports.next().await.is_none() {
+                pending::<()>().await;
+            }
+        })
     }
 
     async fn old_authority(&self, peers: &[Member], is_root: bool) -> Option<Advice> {

@@ -4,7 +4,6 @@
 use super::archiver::{Archiver, RETRY_PAUSE};
 use quorate_archive::notices::{Notice, Notices};
 use quorate_archive::{ArchiveLine, BucketError, names};
-use quorate_base::tls::KeptRevocations;
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
@@ -41,14 +40,8 @@ impl Archiver {
         // The peer URLs that a member's flags can list: those in its own, and those of all members since its start.
         let mut known = self.listed_peers.clone();
         let mut surveyed: Option<(Subject, Instant)> = None;
-        let mut revocations = KeptRevocations::default();
         loop {
             let subject = self.subject().await;
-            // This isn't part of the subject, because long lists are too dear to compare at every tick.
-            let current = self.node.inspector.kept_revocations();
-            if current != revocations {
-                (revocations, surveyed) = (current, None);
-            }
             if let Some(known) = &mut known {
                 known.extend(subject.peer_urls.iter().cloned());
             }
@@ -62,6 +55,29 @@ impl Archiver {
             let due = Instant::now() + self.check_pause();
             while Instant::now() < due && self.subject().await == subject {
                 sleep(TICK).await;
+            }
+        }
+    }
+
+    /// Posts each revocation as soon as this member applies it, because the cluster can be lost at any moment. A survey
+    /// can't do that, because it can wait for a quorum.
+    pub(super) async fn post_new_revocations(&self) {
+        let inspector = &self.node.inspector;
+        loop {
+            // The server sets its reporter just after it has started this thread.
+            let Some(next) = inspector.reporter().map(|it| it.next_revocation()) else {
+                sleep(TICK).await;
+                continue;
+            };
+            let kept = inspector.kept_revocations();
+            let post = async {
+                let notices = self.bucket.notices().await?;
+                self.bucket.post_revocations(&notices, &kept).await
+            };
+            if kept.is_empty() || self.checked(Box::pin(post)).await.is_some() {
+                next.await;
+            } else {
+                sleep(RETRY_PAUSE).await;
             }
         }
     }

@@ -137,7 +137,7 @@ impl Archiver {
             check.cleared().await;
             self.send_while_leading(upload).await;
         };
-        tokio::join!(send, self.check_regularly());
+        tokio::join!(send, self.check_regularly(), self.post_new_revocations());
     }
 
     async fn send_while_leading(self: &Arc<Self>, upload: &mut Upload) {

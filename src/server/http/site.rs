@@ -62,6 +62,10 @@ impl Reporter for Inner {
         self.monitor.revocation_records()
     }
 
+    fn next_revocation(&self) -> BoxFuture<'static, ()> {
+        self.monitor.next_revocation()
+    }
+
     fn bundle_part(&self) -> String {
         self.monitor.bundle_part(&self.metrics())
     }

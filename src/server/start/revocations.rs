@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use quorate_archive::Bucket;
 use quorate_base::config::Archive;
 use quorate_base::env::Disk;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::layout::Layout;
 use quorate_base::tls::KeptRevocations;
 use quorate_diagnosis::Certificates;
@@ -21,20 +22,23 @@ use tonic::Code;
 /// How long an initial member waits for the others. Some of them may never start.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(200);
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const BUCKET_RETRY: Duration = Duration::from_secs(1);
+/// As much as a backup can carry.
+const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Runs before consensus starts. Returns the peer URLs of the members that are only worth asking after that, with
-/// [`ask_once`], because they start together with this one.
+/// [`ask_once`], because they start together with this one. Work that must outlast the start goes into `late`.
 pub(crate) async fn inherit(
     start: &Start<'_>,
     mode: &StartMode,
     tls: &Certificates,
+    late: &mut TaskSet<()>,
 ) -> anyhow::Result<Vec<Vec<String>>> {
     match mode {
         _ if tls.trusts().next().is_none() => Ok(Vec::new()),
         StartMode::Restart { .. } => Ok(Vec::new()),
         StartMode::Bootstrap(new) | StartMode::RestoredByHand(new) => {
-            let archived = Box::pin(archived(start)).await;
+            let archived = Box::pin(archived(start, tls, late)).await;
             read_records(start, tls, archived).await?;
             let others = new.members.iter().filter(|it| *it.0 != new.node);
             Ok(others.map(|it| it.1.peer_urls.clone()).collect())
@@ -96,19 +100,46 @@ fn learn(tls: &Certificates, port: &str, record: &[u8]) -> anyhow::Result<()> {
     learned.context("cannot apply the revocations of another data directory")
 }
 
-/// The archive's revocations, which can be newer than a snapshot's. A bucket that is down must not stop the start.
-async fn archived(start: &Start<'_>) -> KeptRevocations {
+fn learn_all(tls: &Certificates, kept: &KeptRevocations) -> anyhow::Result<()> {
+    let mut records = kept.records();
+    records.try_for_each(|(port, record)| learn(tls, port, record.as_bytes()))
+}
+
+/// The archive's revocations, which can be newer than a snapshot's. A bucket that is down must not stop the start, so a
+/// task in `late` then applies them as soon as it is back.
+async fn archived(
+    start: &Start<'_>,
+    tls: &Certificates,
+    late: &mut TaskSet<()>,
+) -> KeptRevocations {
     let Archive::To(archive) = &start.config.archive else {
         return KeptRevocations::default();
     };
-    let read = async {
-        let bucket = Bucket::open(&archive.url, archive.uses_machine_role, start.env)?;
-        anyhow::Ok(timeout(start.config.request_timeout(), bucket.revocations()).await??)
+    // The archive's own start fails with this error.
+    let Ok(bucket) = Bucket::open(&archive.url, archive.uses_machine_role, start.env) else {
+        return KeptRevocations::default();
     };
-    read.await.unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read the archive's revocations");
-        KeptRevocations::default()
-    })
+    let time_limit = start.config.request_timeout();
+    let read = async { anyhow::Ok(timeout(time_limit, bucket.revocations()).await??) };
+    match read.await {
+        Ok(kept) => return kept,
+        Err(error) => tracing::warn!(%error, "cannot read the archive's revocations yet"),
+    }
+    let (tls, worker) = (tls.clone(), start.worker.clone());
+    late.spawn(async move {
+        loop {
+            sleep(BUCKET_RETRY).await;
+            let Ok(kept) = Box::pin(bucket.revocations()).await else {
+                continue;
+            };
+            let tls = tls.clone();
+            if let Ok(Ok(())) = worker.run(move || learn_all(&tls, &kept)).await {
+                tracing::info!("read the archive's revocations");
+                return;
+            }
+        }
+    });
+    KeptRevocations::default()
 }
 
 /// Applies `kept`, the records that a restore has written since the ports were opened, and those of the data directories
@@ -125,8 +156,7 @@ async fn read_records(
         for dir in replaced(files.as_ref(), &data_dir) {
             kept.add_files(files.as_ref(), &dir);
         }
-        let mut records = kept.records();
-        records.try_for_each(|(port, record)| learn(&tls, port, record.as_bytes()))
+        learn_all(&tls, &kept)
     };
     start.worker.run(read).await?
 }

@@ -187,8 +187,11 @@ async fn archive_brings_revocations_that_are_newer_than_the_restored_data() {
     exists("bucket/*/*/base").await;
     site.run(". quorate-cluster/clients/root/env; quorate snapshot save earlier.db");
     site.run("cp machine/client.crl older.crl; quorate init --revoke app");
+    // This link to itself makes every survey fail, and the revocation must not wait for one.
+    site.run("for file in bucket/*/origin.json; do ln -s proof ${file%/*}/proof; done");
     site.run("cp quorate-cluster/members/n1/client.crl machine");
     exists("bucket/notices/revoked-*").await;
+    site.run("rm bucket/*/proof");
     for restore in [
         format!("cp plain machine/settings; quorate snapshot restore {url} --data-dir data"),
         format!("{archived}; echo QUORATE_ARCHIVE_AUTO_RESTORE=true >> machine/settings"),
@@ -205,6 +208,36 @@ async fn archive_brings_revocations_that_are_newer_than_the_restored_data() {
         site.finds(&["revocations-kept"]).await;
         site.answers("leaked", "revoked").await;
     }
+}
+
+#[tokio::test]
+async fn member_that_is_restored_during_an_outage_gets_the_archives_revocations_afterward() {
+    let mut site = Site::new(&["n1"]);
+    let bucket = site.dir.path().join("bucket");
+    site.run(&format!(
+        "mkdir bucket; echo QUORATE_ARCHIVE=file://{} >> machine/settings",
+        bucket.display()
+    ));
+    site.run("quorate init --add-client app; cp -r quorate-cluster/clients/app leaked; cp leaked/env endpoints");
+    site.restart();
+    site.answers("leaked", "OK").await;
+    let exists = async |pattern: &str| {
+        let mut list = site.shell(&format!("ls {pattern}"));
+        let exists = async || list.output().unwrap().status.success().then_some(());
+        eventually(pattern, exists).await;
+    };
+    exists("bucket/*/*/base").await;
+    site.run(". quorate-cluster/clients/root/env; quorate snapshot save earlier.db");
+    site.run("cp machine/client.crl older.crl; quorate init --revoke app");
+    site.run("cp quorate-cluster/members/n1/client.crl machine");
+    exists("bucket/notices/revoked-*").await;
+    site.stop();
+    site.run("rm -r data; cp older.crl machine/client.crl; mv bucket away");
+    site.run("quorate snapshot restore earlier.db --data-dir data");
+    site.restart();
+    site.answers("leaked", "OK").await;
+    site.run("mv away bucket");
+    site.answers("leaked", "revoked").await;
 }
 
 #[tokio::test]
