@@ -1,6 +1,5 @@
 //! The manifest, which describes a backup.
 
-use super::MANIFEST_BYTES_MAX;
 use crate::history::History;
 use crate::mvcc::{FeatureLevel, Head};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -64,13 +63,8 @@ impl Manifest {
         self.history = Some(BASE64_STANDARD.encode(history.encode()));
     }
 
-    /// Leaves out revocations that would make the manifest too large to read.
     pub fn set_revocations(&mut self, kept: &KeptRevocations) {
         self.revocations = kept.text();
-        let is_large = |text: &mut String| text.len() > MANIFEST_BYTES_MAX as usize / 2;
-        if self.revocations.take_if(is_large).is_some() {
-            tracing::warn!("the revocation lists are too long to include in the backup");
-        }
     }
 
     pub fn revocations(&self) -> KeptRevocations {

@@ -48,8 +48,9 @@ const END: &[u8; 8] = b"QRATEEND";
 /// Everything before the SHA-256 is padded to a multiple of this size.
 const BLOCK_BYTES: u64 = 512;
 const SHA_BYTES: usize = 32;
-/// The maximum size of a manifest. A typical one lists a few hundred files.
-const MANIFEST_BYTES_MAX: u32 = 16 << 20;
+/// The maximum size of a manifest. A typical one lists a few hundred files, and this leaves room for three million
+/// revocations.
+const MANIFEST_BYTES_MAX: u32 = 256 << 20;
 
 #[cfg(test)]
 mod tests;

@@ -176,7 +176,11 @@ fn encode_head(manifest: &Manifest) -> io::Result<Vec<u8>> {
     let json = serde_json::to_vec(manifest).map_err(io::Error::other)?;
     let length = u32::try_from(json.len()).ok();
     let length = length.filter(|length| *length <= MANIFEST_BYTES_MAX);
-    let length = length.ok_or_else(|| io::Error::other("too many files for a backup"))?;
+    let length = length.ok_or_else(|| {
+        io::Error::other(
+            "the lists of files and revocations exceed 256 MiB: use `snapshot save --format etcd`",
+        )
+    })?;
     let mut head = MAGIC.to_vec();
     head.extend_from_slice(&BACKUP_FORMAT_VERSION.to_le_bytes());
     head.extend_from_slice(&length.to_le_bytes());

@@ -334,6 +334,33 @@ async fn bumped_revision_is_higher_than_any_that_clients_have_seen() {
     assert!(after.kvs[0].mod_revision > 1 << 50);
 }
 
+#[test]
+fn backup_carries_a_long_list_of_revocations() {
+    use quorate_store::backup::{Manifest, read, write::BackupWriter};
+    // This is more than the 16 MiB that 0.2.0 allows for a manifest.
+    let lines = (0..210_000).map(|serial| format!("{:040x} {serial:040x}\n", 7));
+    let body = format!("quorate revocations 1\n{}", String::from_iter(lines));
+    let checksum = xxhash_rust::xxh3::xxh3_64(body.as_bytes());
+    let mut kept = quorate_base::tls::KeptRevocations::default();
+    kept.add_record(
+        "client",
+        format!("{body}checksum {checksum:016x}\n").as_bytes(),
+    );
+    assert!(!kept.is_empty());
+    let mut manifest = Manifest::new(7, 1, &quorate_store::mvcc::Head::default(), Vec::new());
+    manifest.set_revocations(&kept);
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Env::real().disk);
+    let mut writer = BackupWriter::new(disk.clone(), dir.path().into(), &manifest, &[]).unwrap();
+    let (file, mut bytes) = (dir.path().join("backup.db"), Vec::new());
+    while let Some(piece) = writer.next_piece().unwrap() {
+        bytes.extend_from_slice(&piece.bytes);
+    }
+    std::fs::write(&file, bytes).unwrap();
+    let verified = read::read(disk.as_ref(), &file, true, &mut read::Discard).unwrap();
+    let is_complete = verified.manifest.revocations() == kept;
+    assert!(is_complete);
+}
+
 #[tokio::test]
 async fn invalid_backup_gives_a_one_line_error_without_creating_a_directory() {
     let cluster = Cluster::started(1);
