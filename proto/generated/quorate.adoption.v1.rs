@@ -14,6 +14,17 @@ pub struct FillRequest {
     /// Also hash what the cluster has imported so far. Members reject HashKV until the import is complete.
     #[prost(bool, tag = "4")]
     pub with_hash: bool,
+    /// Leases to grant, unless they exist. The alarm rejects LeaseGrant.
+    #[prost(message, repeated, tag = "5")]
+    pub leases: ::prost::alloc::vec::Vec<Lease>,
+}
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lease {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    #[prost(int64, tag = "2")]
+    pub ttl: i64,
 }
 /// A row of etcd's database.
 #[allow(clippy::all)]
@@ -43,6 +54,9 @@ pub struct FillResponse {
     /// Members of 0.2.0 leave this out, but answer HashKV.
     #[prost(message, optional, tag = "2")]
     pub hash: ::core::option::Option<Hash>,
+    /// False below feature level 16, where a cluster ignores the request's leases.
+    #[prost(bool, tag = "3")]
+    pub takes_leases: bool,
 }
 /// The result of HashKV for the latest revision.
 #[allow(clippy::all)]

@@ -133,7 +133,7 @@ impl Leases {
     /// The minimum TTL in seconds: one and a half election timeouts, rounded up, so that a leader change leaves time
     /// for a renewal. As in etcd, the time is first rounded down to whole heartbeat ticks. With our default timers the
     /// result is etcd's default minimum, which programs rely on.
-    fn ttl_min(&self) -> i64 {
+    pub fn ttl_min(&self) -> i64 {
         let timers = self.replica.consensus.timers();
         if timers.election == DEFAULT_ELECTION {
             return ETCD_TTL_MIN;

@@ -272,11 +272,20 @@ fn fill(txn: &mut WriteTxn<'_>, step: Fill) -> Result<(), RequestError> {
     if !txn.alarms().contains(FILLED) {
         return Err(Refusal::OtherHistory.into());
     }
-    let rows = step.rows.into_iter();
-    let records = rows.map(|(key, value)| EtcdRecord::read(&key, value));
-    let records = records.collect::<Result<_, _>>();
-    let records = records.map_err(|_| Refusal::OtherHistory)?;
+    let takes_leases = txn.level() >= mvcc::feature_level::IMPORTED_LEASES;
+    let (mut records, mut leases) = (Vec::new(), Vec::new());
+    for (key, value) in step.rows {
+        match Fill::read_lease(&key, &value).filter(|it| takes_leases && it.0 != 0) {
+            Some(lease) => leases.push(lease),
+            None => records.push(EtcdRecord::read(&key, value).map_err(|_| Refusal::OtherHistory)?),
+        }
+    }
     txn.fill(step.compacted, records, step.last.is_some())?;
+    for (id, ttl) in leases {
+        if txn.lease(id)?.is_none() {
+            txn.grant_lease(id, ttl)?;
+        }
+    }
     if let Some(auth) = step.last {
         if *auth != AuthStore::default() {
             txn.settle_auth(*auth)?;

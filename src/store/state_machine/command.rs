@@ -116,10 +116,24 @@ pub enum Command {
 pub struct Fill {
     /// The source cluster's compacted revision, or -1 if it was never compacted.
     pub compacted: Revision,
-    /// Rows in etcd's file format. A step contains whole revisions, in order.
+    /// Rows in etcd's file format, and [leases](Self::lease_row). A step contains whole revisions, in order.
     pub rows: Vec<(Bytes, Bytes)>,
     /// The users and roles. Set only in the last step.
     pub last: Option<Box<AuthStore>>,
+}
+
+impl Fill {
+    /// The row of a lease. Its key is shorter than that of any change.
+    pub fn lease_row(id: LeaseId, ttl: i64) -> (Bytes, Bytes) {
+        let [id, ttl] = [id, ttl].map(|it| Bytes::copy_from_slice(&it.to_be_bytes()));
+        (id, ttl)
+    }
+
+    /// The ID and the TTL, if this is a [lease's row](Self::lease_row).
+    pub(super) fn read_lease(key: &[u8], value: &[u8]) -> Option<(LeaseId, i64)> {
+        let number = |bytes: &[u8]| bytes.try_into().ok().map(i64::from_be_bytes);
+        number(key).zip(number(value))
+    }
 }
 
 /// The alarm that is active while a cluster imports another cluster's data. Its member ID is a placeholder.

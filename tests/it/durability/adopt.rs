@@ -512,6 +512,67 @@ fn keys_get_their_leases_although_the_old_cluster_dies_during_the_first_copy() {
 }
 
 #[test]
+fn cluster_has_every_lease_as_soon_as_it_serves_the_copy() {
+    const LEASES: usize = 300;
+    let (old, new) = (Server::started(&[]), Server::started(&[]));
+    for id in 1..=LEASES {
+        old.post("/v3/lease/grant", &format!(r#"{{"ID":{id},"TTL":3600}}"#));
+    }
+    let last = format!("{LEASES:x}");
+    old.text(&["put", "lock", "held", "--lease", &last]);
+    let follower = Background(adopt(&old, &new, &[]).spawn().unwrap());
+    let begun = Instant::now();
+    while !(new.post("/v3/kv/range", r#"{"key":"bG9jaw=="}"#)).contains("kvs") {
+        assert!(begun.elapsed() < TIMEOUT);
+    }
+    drop(follower);
+    let leases = new.text(&["lease", "list"]);
+    let copied = leases.lines().filter(|it| it.starts_with("00000000"));
+    assert_eq!(copied.count(), LEASES);
+    new.text(&["lease", "revoke", &last]);
+    assert_eq!(new.text(&["get", "lock"]), "");
+}
+
+#[test]
+fn import_takes_the_sample_lease_only_from_its_level() {
+    use quorate_base::types::Position;
+    use quorate_store::mvcc::feature_level::{IMPORTED_LEASES, PREVIOUS};
+    use quorate_store::state_machine::command::{AlarmChange, FILLED, Fill};
+    use quorate_store::state_machine::{self as state, BatchBuilder, Entry, EntryBody};
+    let (key, value) = include_bytes!("../../data/level-16/imported-lease.row").split_at(8);
+    let row = (key.to_vec().into(), value.to_vec().into());
+    assert_eq!(Fill::lease_row(0x1234, 60), row);
+    for (level, ttl) in [(PREVIOUS, None), (IMPORTED_LEASES, Some(60))] {
+        let (dir, options) = (tempfile::tempdir().unwrap(), state::StateOptions::default());
+        let mut machine = state::StateMachine::open(dir.path(), &options).unwrap();
+        let (alarm, on) = (FILLED, true);
+        let step = state::Command::Fill(Fill {
+            compacted: -1,
+            rows: vec![row.clone()],
+            last: None,
+        });
+        let commands = [
+            state::Command::RaiseLevel { level },
+            state::Command::Alarm(AlarmChange { alarm, on }),
+            step.clone(),
+            step,
+        ];
+        for (index, command) in (1..).zip(&commands) {
+            let mut batch = BatchBuilder::new();
+            batch.push(command);
+            let entry = Entry {
+                position: Position { term: 1, index },
+                body: EntryBody::Commands(batch.finish()),
+            };
+            let reply = machine.apply(&[entry]).unwrap().concat().remove(0);
+            assert_eq!(reply.result.is_ok(), index <= 2 || ttl.is_some());
+        }
+        let lease = machine.store().view().unwrap().lease(0x1234).unwrap();
+        assert_eq!(lease.map(|it| it.ttl), ttl);
+    }
+}
+
+#[test]
 fn resumed_adopt_never_clears_the_alarm_of_a_partly_filled_cluster() {
     let ((old, _), new) = (too_large_to_copy(), Server::started(&[]));
     let other = Server::started(&[]);

@@ -3,7 +3,7 @@
 //! An alarm makes the cluster reject reads and writes from before the download until the last batch, and nothing else
 //! clears it. The users come before the data, so the data is never less protected than in the old cluster.
 //!
-//! The alarm also rejects new leases. So the keys get their leases after the last batch, and an import that was interrupted
+//! The alarm also rejects `LeaseGrant`. So the snapshot's leases are imported too, and an import that was interrupted
 //! is finished before the lock is taken. That is safe even if two processes do it at once: the cluster skips the rows that
 //! it already has, and only the holder of the lock raises the alarm.
 //!
@@ -14,6 +14,7 @@ use super::compare::revision;
 use super::context::Clusters;
 use super::fetched::{Fetched, row};
 use super::follower_lock::{self, Lock};
+use super::leases::is_reserved;
 use super::users;
 use crate::outcome::{Failure, complain};
 use crate::past::is_unimplemented;
@@ -23,7 +24,7 @@ use quorate_etcd_files::bbolt::{self, Database, Rows};
 use quorate_etcd_files::contents::Contents;
 use quorate_etcd_files::open;
 use quorate_etcd_files::row::{BUCKET, place};
-use quorate_proto::adoption::{FillRequest, FillResponse, Hash, Last, Row};
+use quorate_proto::adoption::{FillRequest, FillResponse, Hash, Last, Lease, Row};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest};
 use quorate_store::state_machine::command::FILLED;
@@ -33,6 +34,8 @@ use tokio::time::{Instant, sleep};
 /// The target size of one request. A request is larger only if that avoids splitting a revision. The server's default
 /// request limit is 1.5 MiB.
 const STEP_BYTES: usize = 1 << 20;
+/// The number of leases in one request.
+const STEP_LEASES: usize = 10_000;
 /// The longest pause between two attempts to get the lock. The pause is random, so two processes don't keep colliding.
 const LOCK_PAUSE_MAX_MS: u64 = 400;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -119,7 +122,7 @@ async fn import(clusters: Clusters<'_>, why: &str) -> Result<Option<users::State
     let mut steps = Steps::new(&database, contents.compacted)?;
     let mut reported = Instant::now();
     while let Some(step) = steps.next()? {
-        if !send(new, step).await? {
+        if send(new, step).await?.is_none() {
             return Ok(None);
         }
         if reported.elapsed() > PROGRESS_INTERVAL {
@@ -134,15 +137,46 @@ async fn import(clusters: Clusters<'_>, why: &str) -> Result<Option<users::State
             Copied::ByAnother => return Ok(None),
         }
     }
+    let Some(missing) = send_leases(clusters, &contents).await? else {
+        return Ok(None);
+    };
     let last = FillRequest {
         compacted: contents.compacted,
         last: Some(Last::default()),
         ..FillRequest::default()
     };
     send(new, last).await?;
-    // The old cluster may be gone by now, and a key whose lease is missing would never expire.
-    clusters.leases.grant_all(&contents.leases).await?;
+    clusters.leases.grant_all(&missing).await?;
     Ok(state)
+}
+
+/// Imports the snapshot's leases, because a key whose lease is missing would never expire. They come last, because they
+/// start to run out. Returns those that an older cluster has ignored, or `None` if the import has already ended.
+async fn send_leases(
+    clusters: Clusters<'_>,
+    contents: &Contents,
+) -> Result<Option<Vec<Lease>>, Failure> {
+    let of_clients = contents.leases.iter().filter(|it| !is_reserved(it.id));
+    let all = Vec::from_iter(of_clients.map(|it| Lease {
+        id: it.id,
+        ttl: it.ttl,
+    }));
+    let mut ignored = Vec::new();
+    for leases in all.chunks(STEP_LEASES) {
+        let step = FillRequest {
+            compacted: -1,
+            leases: leases.to_vec(),
+            ..FillRequest::default()
+        };
+        let Some(answer) = send(&clusters.new.client, step).await? else {
+            return Ok(None);
+        };
+        match answer.takes_leases {
+            true => clusters.leases.hold_all(leases),
+            false => ignored.extend_from_slice(leases),
+        }
+    }
+    Ok(Some(ignored))
 }
 
 /// How the rows that the new cluster has so far relate to a snapshot.
@@ -199,14 +233,15 @@ async fn compare_copy(
     }
 }
 
-/// Sends one batch of rows, and retries until a member responds. Sending a batch twice is safe. Returns false if the
+/// Sends one batch of rows, and retries until a member responds. Sending a batch twice is safe. Returns `None` if the
 /// import has already ended, through another `adopt` or an attempt whose response was lost.
-async fn send(new: &Client, step: FillRequest) -> Result<bool, Failure> {
-    let Err(error) = retry(|| new.fill(step.clone())).await else {
-        return Ok(true);
+async fn send(new: &Client, step: FillRequest) -> Result<Option<FillResponse>, Failure> {
+    let error = match retry(|| new.fill(step.clone())).await {
+        Ok(answer) => return Ok(Some(answer)),
+        Err(error) => error,
     };
     Err(match error.reason() {
-        Reason::OtherHistory if !is_filling(new).await? => return Ok(false),
+        Reason::OtherHistory if !is_filling(new).await? => return Ok(None),
         Reason::OtherHistory => Failure::error(COMPACTED_SINCE),
         Reason::RequestTooLarge => Failure::error(
             "a revision in the old cluster exceeds the new cluster's request size limit: restart \

@@ -11,8 +11,9 @@ use crate::session::retry::{ignore, retry};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use quorate_base::types::{Lease, LeaseId};
+use quorate_base::types::LeaseId;
 use quorate_client::{Client, ClientError, Reason};
+use quorate_proto::adoption::Lease;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     RangeRequest,
@@ -143,8 +144,14 @@ impl<'c> Leases<'c> {
 
     /// Grants the leases of a snapshot, without asking the old cluster.
     pub(super) async fn grant_all(&self, leases: &[Lease]) -> Result<(), Failure> {
-        let of_clients = leases.iter().filter(|it| !is_reserved(it.id));
-        all(of_clients.map(|it| self.grant_for(it.id, it.ttl))).await
+        all(leases.iter().map(|it| self.grant_for(it.id, it.ttl))).await
+    }
+
+    /// Starts renewing the leases that an import has just granted.
+    pub(super) fn hold_all(&self, leases: &[Lease]) {
+        for lease in leases {
+            self.hold(lease.id, lease.ttl);
+        }
     }
 
     async fn grant_for(&self, id: LeaseId, ttl: i64) -> Result<(), Failure> {

@@ -1,11 +1,12 @@
 //! `quorate.adoption.v1.Adoption`: fills an empty cluster with another cluster's data.
 
 use crate::api::calls::Call;
-use crate::api::messages::{status, written};
+use crate::api::messages::{status, validate, written};
 use crate::api::services::kv;
 use quorate_etcd_files::auth::{AuthRows, Taken};
 use quorate_proto::adoption::{FillRequest, FillResponse, Hash, Last, Row};
 use quorate_store::auth::AuthStore;
+use quorate_store::mvcc::feature_level;
 use quorate_store::mvcc::hash::etcd_record::EtcdRecord;
 use quorate_store::state_machine::command::Fill;
 use quorate_store::state_machine::{Command, Outcome};
@@ -16,7 +17,16 @@ pub(in crate::api) async fn fill(call: Call, request: FillRequest) -> Result<Fil
         let read = EtcdRecord::read(&row.key, row.value.clone());
         read.map(|_| (row.key, row.value))
     });
-    let rows = rows.collect::<Result<_, _>>().map_err(malformed)?;
+    let mut rows: Vec<_> = rows.collect::<Result<_, _>>().map_err(malformed)?;
+    let takes_leases = call.node().replica.head().level >= feature_level::IMPORTED_LEASES;
+    for lease in request.leases.iter().filter(|_| takes_leases) {
+        validate::lease_ttl(lease.ttl).map_err(status::invalid)?;
+        if lease.id == 0 {
+            return Err(malformed("an imported lease needs an ID"));
+        }
+        let ttl = lease.ttl.max(call.node().leases.ttl_min());
+        rows.push(Fill::lease_row(lease.id, ttl));
+    }
     let last = request.last.map(auth).transpose().map_err(malformed)?;
     let step = Fill {
         compacted: request.compacted,
@@ -31,7 +41,11 @@ pub(in crate::api) async fn fill(call: Call, request: FillRequest) -> Result<Fil
         true => Some(hash(&call).await?),
         false => None,
     };
-    Ok(FillResponse { revision, hash })
+    Ok(FillResponse {
+        revision,
+        hash,
+        takes_leases,
+    })
 }
 
 async fn hash(call: &Call) -> Result<Hash, Status> {

@@ -53,6 +53,9 @@ pub const REPLICAS: FeatureLevel = 16;
 /// The cluster records which member serves each waiter for a lock (`Command::Waiter`).
 pub const WAITERS: FeatureLevel = 16;
 
+/// An import can bring leases before it ends (`Fill::lease_row`).
+pub const IMPORTED_LEASES: FeatureLevel = 16;
+
 /// The highest level that the last release supports.
 pub const PREVIOUS: FeatureLevel = 15;
 
