@@ -310,6 +310,23 @@ async fn replicas_that_join_together_each_get_a_snapshot() {
 }
 
 #[tokio::test]
+async fn newcomer_starts_from_a_snapshot_although_the_log_has_all_the_data() {
+    let mut cluster = Cluster::new(2);
+    cluster.initial_members = 1;
+    cluster.start(0);
+    for number in 0..8 {
+        cluster
+            .put(0, &format!("key-{number}"), &"x".repeat(1 << 20))
+            .await;
+    }
+    cluster.add_replica(1).await;
+    cluster.start_joining(1, &[0]);
+    cluster.put(1, "k", "v").await;
+    cluster.wait_for_snapshot(1).await;
+    cluster.converged().await;
+}
+
+#[tokio::test]
 async fn last_replica_continues_alone_with_force_new_cluster() {
     let mut cluster = Cluster::with_replicas(1, NEVER).await;
     cluster.converged().await;

@@ -9,12 +9,13 @@ use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_base::witness::{self, Fact};
 use quorate_raft::{
-    ChangeFailure, Consensus, LostVote, Member, MemberNode, MembershipChange, Role, Status,
+    ChangeFailure, Consensus, EffectiveMembership, LostVote, Member, MemberNode, MembershipChange,
+    Role, Status,
 };
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// How often the leader checks whether an added voter has caught up.
 const TICK: Duration = Duration::from_millis(100);
@@ -26,6 +27,9 @@ const OWN_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time that members get to answer before a change of the voters. It covers a heavily loaded machine, and leaves
 /// time for the refusal within etcdctl's five seconds.
 const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long an addition waits for the snapshot that its member can start from.
+const SNAPSHOT_WAIT: Duration = Duration::from_millis(500);
 
 /// The outcome of a change.
 #[derive(Debug)]
@@ -125,6 +129,16 @@ impl Reconfigurer {
         if let Err(attempt) = self.check(&change, vetted, &cause) {
             return attempt;
         }
+        if matches!(
+            change,
+            Reconfiguration::Add { .. } | Reconfiguration::AddReplica { .. }
+        ) || matches!(cause, Cause::Successor(..))
+        {
+            // If this fails, the newcomer replays the log, which is only slower.
+            timeout(SNAPSHOT_WAIT, self.consensus.prepare_for_newcomer())
+                .await
+                .ok();
+        }
         if !skips_calls
             && let called = timeout_at(deadline, self.call_roll(&change, &seen.membership)).await
             && let Err(attempt) = called.unwrap_or(Err(Attempt::NotTaken))
@@ -145,6 +159,18 @@ impl Reconfigurer {
         {
             return Attempt::NotTaken;
         }
+        self.write(change, cause, seen, deadline).await
+    }
+
+    /// Writes the entry of a change that has passed all checks against `seen`.
+    async fn write(
+        &self,
+        change: Reconfiguration,
+        cause: Cause,
+        seen: EffectiveMembership,
+        deadline: Instant,
+    ) -> Attempt {
+        let is_automatic = cause == Cause::Silence;
         let what = match (&change, cause) {
             (Reconfiguration::Remove { id }, Cause::Successor(new, member)) => {
                 MembershipChange::Replace(*id, new, member)

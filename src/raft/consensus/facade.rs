@@ -24,7 +24,8 @@ use crate::peer::identity::Pins;
 use crate::peer::links::Links;
 use crate::peer::meters::PeerTable;
 use crate::peer::network_factory::PeerNetworks;
-use crate::snapshot::refresh::Refresher;
+use crate::snapshot::refresh::{REPLAY_BYTES_MAX, Refresher};
+use crate::snapshot::snapshots::Snapshots;
 use crate::ticker::Ticker;
 use crate::type_config::{
     Batch, MemberNode, OnComplete, TypeConfig, Vote, log_id_of, position_of, vote_of,
@@ -113,6 +114,7 @@ pub(super) struct Inner {
     pub(super) raft: Raft<TypeConfig, Applier>,
     pub(super) log: SegmentedLog,
     store: SharedStore,
+    snapshots: Snapshots,
     applied: watch::Receiver<u64>,
     proposals: Arc<Proposals>,
     audiences: Arc<Audiences>,
@@ -148,13 +150,13 @@ impl Consensus {
         let (store_is_slow, key_counter) = (applier.store_is_slow(), applier.key_counter());
         let (slow_applies, proposals) = (applier.slow_applies(), applier.proposals());
         let (audiences, phase, failure) = (applier.audiences(), applier.phase(), applier.failure());
-        let hub = applier.hub();
+        let (hub, snapshots) = (applier.hub(), applier.snapshots());
         let vote = log.state().vote;
         let stored_term = vote.map_or(0, |vote| vote.term);
         let was_leader = vote.is_some_and(|it| it.committed && it.node == pins.me().node);
         let election = ElectionState::at_start(stored_term, timers.election, was_leader);
         let refresher = Refresher::new(
-            applier.snapshots(),
+            snapshots.clone(),
             &store,
             log.clone(),
             parts.snapshot_entries,
@@ -182,6 +184,7 @@ impl Consensus {
             raft,
             log,
             store,
+            snapshots,
             applied,
             proposals,
             audiences,
@@ -416,6 +419,22 @@ impl Consensus {
             .purge_log(upto)
             .await
             .map_err(|fatal| stop_reason::io_error(&fatal))
+    }
+
+    /// Makes a new member start from a snapshot, unless the log is short. openraft sends one only in place of purged entries, so
+    /// this purges the first entry. Nothing else needs that one, because every state has the initial members.
+    pub async fn prepare_for_newcomer(&self) -> io::Result<()> {
+        let log = self.log();
+        let is_replayed = log.state().purged.is_none() && log.bytes_after(0) > REPLAY_BYTES_MAX;
+        if !is_replayed || !self.inner.snapshots.has_room() {
+            return Ok(());
+        }
+        self.trigger_snapshot().await?;
+        let mut metrics = self.raft().metrics();
+        while metrics.borrow_and_update().snapshot.is_none() {
+            metrics.changed().await.map_err(io::Error::other)?;
+        }
+        self.purge(0).await
     }
 
     /// Ends the stream of entries to a peer, so that the log can be purged past the entries in flight. The peer then

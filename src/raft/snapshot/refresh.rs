@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 
 /// A snapshot is outdated once more bytes than this have been logged since it was built. Below that, applying the
 /// entries is faster than building a new snapshot.
-const BYTES_MAX: u64 = 32 << 20;
+pub(crate) const REPLAY_BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Clone)]
 pub(crate) struct Refresher {
@@ -52,7 +52,7 @@ impl Refresher {
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
         let covered = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let since = index(self.log.state().last).saturating_sub(covered);
-        if since <= self.log.tail_entries(self.entries_max, BYTES_MAX)
+        if since <= self.log.tail_entries(self.entries_max, REPLAY_BYTES_MAX)
             || index(store.load().applied()) <= covered
             // The old snapshot is only slower, which is no reason to use up the ballast or the last free space.
             || !self.snapshots.has_room()
@@ -115,7 +115,7 @@ mod tests {
     async fn snapshot_is_rebuilt_after_many_entries_or_bytes() {
         assert_eq!(refreshed(log(9, 100), 12).await, (false, Some(3)));
         assert_eq!(refreshed(log(9, 100), 11).await, (true, Some(9)), "entries");
-        let sixth = BYTES_MAX / 6;
+        let sixth = REPLAY_BYTES_MAX / 6;
         assert_eq!(refreshed(log(9, sixth), 1000).await, (false, Some(3)));
         let more = refreshed(log(9, sixth + 1), 1000).await;
         assert_eq!(more, (true, Some(9)), "bytes");

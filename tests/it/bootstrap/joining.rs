@@ -91,7 +91,10 @@ fn newcomer_needs_allow_join_and_the_root_password() {
 #[test]
 fn newcomer_that_was_given_a_client_url_says_so() {
     let first = Server::started(&[]);
-    let flags = ["--name=n1", &format!("--join=http://{}", first.place.endpoint)];
+    let flags = [
+        "--name=n1",
+        &format!("--join=http://{}", first.place.endpoint),
+    ];
     Server::spawn(serve(), Place::new(), &flags).wait_for_log("this is not a peer port");
 }
 
