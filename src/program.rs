@@ -35,6 +35,7 @@ Usage:
   quorate ls [PREFIX]                  list keys, one level at a time
   quorate shell                        run commands interactively, with history and completion
   quorate history|diff|revert          inspect and undo past changes
+  quorate export|import                move a prefix through a file
   quorate past get|diff|changes|restore   the same for Kubernetes objects, in any etcd or snapshot
   quorate watch                        stream events, or run a command for each
   quorate lease grant|revoke|timetolive|list|keep-alive

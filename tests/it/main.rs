@@ -62,6 +62,7 @@ mod resuming;
 mod scripts;
 mod service;
 mod teams;
+mod transfer;
 mod ui;
 mod undo_limits;
 mod watch;

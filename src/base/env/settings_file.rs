@@ -23,6 +23,11 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     read_up_to(path, SETTINGS_BYTES_MAX)
 }
 
+/// Opens a file of any size, which can be a pipe.
+pub fn open(path: &Path) -> io::Result<impl Read + use<>> {
+    File::open(path)
+}
+
 /// Whether a path that the settings name exists.
 pub fn exists(path: &Path) -> bool {
     path.exists()

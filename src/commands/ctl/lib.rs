@@ -17,6 +17,7 @@
 //! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
 //! | [`obstacles`] | the warning about a key without a lease in a lock's queue |
 //! | [`supervise`] | passes signals on to a lock's command, and stops it with the lock |
+//! | [`transfer`] [`spool`] | `export` and `import`; more pairs than fit in memory |
 //! | [`partial_file`] | the temporary file of an unfinished download |
 //! | [`data`] | work on files, like etcdutl |
 //! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] [`verify_newest`] | the archive in a bucket |
@@ -73,10 +74,12 @@ mod roster;
 mod run;
 mod signal;
 mod snapshot;
+mod spool;
 mod suggestion;
 mod supervise;
 mod teams;
 mod terminal;
+mod transfer;
 mod txn;
 mod upgrade;
 mod users;

@@ -9,7 +9,7 @@ use super::terminal::own_name;
 use super::usage::{self, elsewhere};
 use super::{
     adopt, alarm, check, deletion, doctor, elect, endpoint, kv, lease, lock, ls, maintenance,
-    manual, member, mirror, past, repl, snapshot, teams, txn, upgrade, users, watch,
+    manual, member, mirror, past, repl, snapshot, teams, transfer, txn, upgrade, users, watch,
 };
 use clap::CommandFactory;
 use quorate_base::config::{ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION};
@@ -127,6 +127,8 @@ async fn execute(
         Command::History(options) => past::history(session, &options).await,
         Command::Diff(options) => Box::pin(past::diff(session, &options)).await,
         Command::Revert(options) => Box::pin(past::revert(session, &options)).await,
+        Command::Export(options) => transfer::export(session, &options).await,
+        Command::Import(options) => Box::pin(transfer::import(session, &options)).await,
         Command::Adopt(options) => Box::pin(adopt::run(session, &options)).await,
         Command::MakeMirror(options) => Box::pin(mirror::run(session, &options)).await,
         Command::Check { command } => check::run(session, &command).await,

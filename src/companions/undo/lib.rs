@@ -1,4 +1,5 @@
-//! Undo: writes earlier values back as new revisions. `quorate revert` and the web page both use this code.
+//! Undo: writes earlier values back as new revisions. `quorate revert` and the web page both use this code, and so
+//! does `quorate import`, whose values come from a file.
 //!
 //! An undo has three stages, and each reads the differences between two revisions in key order. Memory use therefore
 //! doesn't grow with the number of keys, except for bounded lists of deleted keys that had a lease or belong to other deletions.
@@ -33,5 +34,5 @@ pub use attempts::Revisions;
 pub use check::{Checked, Earlier};
 pub use cluster::{Cluster, key_of};
 pub use obstacles::Obstacles;
-pub use plan::{Deletion, KeyHashes, Kind, Plan, Preview, Row, Tally};
+pub use plan::{Deletion, Job, KeyHashes, Kind, Plan, Preview, Row, Tally};
 pub use write::Written;

@@ -1,7 +1,7 @@
 //! Finds what would stop an undo halfway: a missing permission, a prefix's quota, or the cluster's.
 
 use super::cluster::{Cluster, key_of};
-use super::plan::{Fate, Plan};
+use super::plan::{Fate, Job, Plan};
 use super::write::{KEYS_PER_STEP, restored_lease};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -151,20 +151,20 @@ impl Forecast {
         })
     }
 
-    fn obstacle(&self, has_reserve: bool) -> Option<String> {
-        let limit = self.quota.limit_bytes;
-        let needed = match has_reserve {
+    fn obstacle(&self, job: Job, has_reserve: bool) -> Option<String> {
+        let (limit, noun, verb) = (self.quota.limit_bytes, job.noun(), job.verb());
+        let needed = match has_reserve && job == Job::Undo {
             true => self.needed_as_undo,
             false => self.needed_as_write,
         };
-        let upgrade = match self.needed_as_undo <= limit {
+        let upgrade = match self.needed_as_undo <= limit && job == Job::Undo {
             true => format!(" At feature level {UNDO_RESERVE}, the undo would fit as it is."),
             false => String::new(),
         };
         (needed > limit).then(|| {
             format!(
-                "The quota of {} is {}, which is {} too small for this undo. Ask an administrator to raise it to {} with \
-                 `quorate quota set`, or revert fewer keys.{upgrade}",
+                "The quota of {} is {}, which is {} too small for this {noun}. Ask an administrator to raise it to {} with \
+                 `quorate quota set`, or {verb} fewer keys.{upgrade}",
                 quoted(&self.quota.prefix),
                 bytes_text(limit),
                 at_least(needed - limit),
@@ -181,8 +181,8 @@ impl Growth {
         self.bytes += cost.written + cost.deletion;
     }
 
-    fn obstacles(&self, limits: &LimitsResponse) -> Vec<String> {
-        let mut texts = Vec::new();
+    fn obstacles(&self, job: Job, limits: &LimitsResponse) -> Vec<String> {
+        let (mut texts, noun, verb) = (Vec::new(), job.noun(), job.verb());
         // Deletes are always admitted.
         if self.puts == 0 {
             return texts;
@@ -195,8 +195,8 @@ impl Growth {
             + limits.deferred_bytes.min(event_bytes);
         if (1..needed).contains(&limits.quota_bytes) {
             texts.push(format!(
-                "The cluster's quota is {}, which is {} too small for this undo. Ask an administrator to raise \
-                 --quota-backend-bytes to {} on every member, or revert fewer keys.",
+                "The cluster's quota is {}, which is {} too small for this {noun}. Ask an administrator to raise \
+                 --quota-backend-bytes to {} on every member, or {verb} fewer keys.",
                 bytes_text(limits.quota_bytes),
                 at_least(needed - limits.quota_bytes),
                 at_least(needed),
@@ -204,7 +204,7 @@ impl Growth {
         }
         if limits.no_space {
             texts.push(format!(
-                "This undo writes {}, but the NOSPACE alarm blocks all puts. Ask an administrator to raise the quota or \
+                "This {noun} writes {}, but the NOSPACE alarm blocks all puts. Ask an administrator to raise the quota or \
                  add disk space, and then to run `quorate alarm disarm`.",
                 bytes_text(self.bytes)
             ));
@@ -219,12 +219,12 @@ fn at_least(bytes: u64) -> String {
     bytes_text(bytes.div_ceil(unit).saturating_mul(unit))
 }
 
-fn permission_text(first: &[u8], forbidden: u64, allowed: u64) -> String {
+fn permission_text(verb: &str, first: &[u8], forbidden: u64, allowed: u64) -> String {
     let (first, ask) = (quoted(first), "ask an administrator for permission");
     match (forbidden, allowed) {
-        (1, 0) => format!("You can't write {first}. To revert it, {ask}."),
+        (1, 0) => format!("You can't write {first}. To {verb} it, {ask}."),
         (1, _) => format!("You can't write {first}. Leave it out, or {ask}."),
-        (_, 0) => format!("You can't write any of these keys. To revert them, {ask}."),
+        (_, 0) => format!("You can't write any of these keys. To {verb} them, {ask}."),
         _ => format!(
             "You can't write {forbidden} of these {} keys, such as {first}. Leave them out, or {ask}.",
             forbidden + allowed
@@ -282,11 +282,19 @@ impl Plan {
             }
         }
         let first = found.forbidden.first();
-        let permission =
-            first.map(|it| permission_text(it, found.forbidden_keys, found.allowed_keys));
-        let quotas = forecasts.iter().filter_map(|it| it.obstacle(has_reserve));
+        let permission = first.map(|it| {
+            permission_text(
+                self.job.verb(),
+                it,
+                found.forbidden_keys,
+                found.allowed_keys,
+            )
+        });
+        let quotas = forecasts
+            .iter()
+            .filter_map(|it| it.obstacle(self.job, has_reserve));
         found.texts = Vec::from_iter(permission.into_iter().chain(quotas));
-        found.texts.extend(growth.obstacles(&limits));
+        found.texts.extend(growth.obstacles(self.job, &limits));
         found.warnings = Vec::from_iter(forecasts.iter().filter_map(|it| it.warning(has_reserve)));
         Ok(found)
     }
@@ -322,8 +330,8 @@ mod tests {
             deferred_bytes,
             ..LimitsResponse::default()
         };
-        assert!(growth.obstacles(&limits(0)).is_empty());
-        let texts = growth.obstacles(&limits(1_000_000)).concat();
+        assert!(growth.obstacles(Job::Undo, &limits(0)).is_empty());
+        let texts = growth.obstacles(Job::Undo, &limits(1_000_000)).concat();
         assert!(texts.contains("--quota-backend-bytes to 2.1 MB"), "{texts}");
     }
 }

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
+    pub job: Job,
     /// As in a `RangeRequest`.
     pub key: Bytes,
     pub range_end: Bytes,
@@ -39,6 +40,30 @@ pub struct Plan {
     pub only: Option<KeyHashes>,
     /// The keys that have changed since the attempt that this plan continues or takes back.
     pub overtaken: KeyHashes,
+}
+
+/// Only an undo may use a quota's reserve.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Job {
+    #[default]
+    Undo,
+    Import,
+}
+
+impl Job {
+    pub fn verb(self) -> &'static str {
+        match self {
+            Self::Undo => "revert",
+            Self::Import => "import",
+        }
+    }
+
+    pub(super) fn noun(self) -> &'static str {
+        match self {
+            Self::Undo => "undo",
+            Self::Import => "import",
+        }
+    }
 }
 
 /// A set of keys, as hashes to save memory.

@@ -4,7 +4,7 @@
 //! without a response can be resent, and running the undo again after an interruption does the remaining work.
 
 use super::cluster::{Cluster, key_of};
-use super::plan::{Fate, KeyHashes, Plan};
+use super::plan::{Fate, Job, KeyHashes, Plan};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use quorate_base::types::{LeaseId, Revision};
@@ -130,7 +130,7 @@ impl Plan {
             if part.is_empty() {
                 continue;
             }
-            let error = match cluster.txn(transaction(&part)).await {
+            let error = match cluster.txn(transaction(self.job, &part)).await {
                 Ok(answer) => {
                     waiting.push(written.record(self, part, &answer)?);
                     continue;
@@ -236,7 +236,7 @@ pub(super) fn restored_lease(difference: &Difference) -> LeaseId {
 }
 
 /// Reverts all of these keys if none has changed, and otherwise reads them.
-fn transaction(part: &[Difference]) -> TxnRequest {
+fn transaction(job: Job, part: &[Difference]) -> TxnRequest {
     let mut request = TxnRequest::default();
     for difference in part {
         let key = key_of(difference);
@@ -261,7 +261,7 @@ fn transaction(part: &[Difference]) -> TxnRequest {
         };
         let read = Request::RequestRange(RangeRequest {
             key: key.clone(),
-            limit: Txn::UNDO_MARK,
+            limit: if job == Job::Undo { Txn::UNDO_MARK } else { 0 },
             ..RangeRequest::default()
         });
         request.success.push(RequestOp {

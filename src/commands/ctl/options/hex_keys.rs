@@ -24,6 +24,11 @@ impl Command {
             Self::History(history) => (&mut history.range.arguments, 0, ALL),
             Self::Diff(diff) => (&mut diff.range.arguments, 0, ALL),
             Self::Revert(revert) => (&mut revert.range.arguments, 0, ALL),
+            Self::Export(export) => return decode(&mut export.prefix),
+            Self::Import(import) => {
+                let mut prefixes = import.prefix.iter_mut().chain(&mut import.dest_prefix);
+                return prefixes.try_for_each(decode);
+            }
             Self::Lock(lock) => (&mut lock.arguments, 0, 1),
             Self::Elect(elect) => match elect.arguments.is_empty() {
                 true => (&mut elect.command, 0, 1),

@@ -40,7 +40,7 @@ pub(super) use maintenance::{
 
 pub(super) use mirror::MakeMirror;
 pub use moment::Moment;
-pub(super) use past::{Diff, History, OldState, PastRange, Revert};
+pub(super) use past::{Diff, Export, Guards, History, Import, OldState, PastRange, Revert};
 pub(super) use teams::{QuotaCommand, Top};
 
 use super::go;
@@ -182,6 +182,13 @@ pub(super) enum Command {
         after_help = "Exits with 6 if it skipped any keys, such as possible locks or keys whose lease is gone."
     )]
     Revert(Revert),
+    /// Prints the keys under a prefix as JSON Lines
+    Export(Export),
+    /// Writes the keys of a file that `export` or `get -w json` has made
+    #[command(
+        after_help = "Exits with 6 if it skipped any keys, such as possible locks or keys that had a lease."
+    )]
+    Import(Import),
     /// Follows another etcd or Quorate cluster until its clients move over
     Adopt(Adopt),
     /// Copies keys to another cluster, and keeps them up to date

@@ -1,4 +1,4 @@
-//! `history`, `diff`, `revert`.
+//! `history`, `diff`, `revert`, `export`, `import`.
 
 use super::Moment;
 use super::archive::{Access, KeyFile};
@@ -101,24 +101,56 @@ pub(crate) struct Revert {
     /// Revert only the keys that an earlier revert wrote in these revisions, such as 12-16,19, unless they have changed since
     #[arg(long, value_name = "REVISIONS", conflicts_with_all = ["archive", "snapshot", "missing", "deletion"])]
     pub(crate) take_back: Option<Revisions>,
-    /// Also restore keys whose lease is gone. They never expire
+    #[command(flatten)]
+    pub(crate) guards: Guards,
+    /// Accept an archive or a snapshot that isn't known to be from this cluster's past
+    #[arg(long)]
+    pub(crate) other_cluster: bool,
+    #[command(flatten)]
+    pub(crate) old_state: OldState,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Guards {
+    /// Also write keys that can't get their lease back. They never expire
     #[arg(long)]
     pub(crate) without_lease: bool,
-    /// Also revert locks, elections, and leased keys that are new or were deleted singly. A lock can get two holders
+    /// Also change locks, elections, and leased keys that may be one. A lock can get two holders
     #[arg(long)]
     pub(crate) include_locks: bool,
     /// Leave out the keys that you have no permission to write
     #[arg(long)]
     pub(crate) only_writable: bool,
-    /// Accept an archive or a snapshot that isn't known to be from this cluster's past
-    #[arg(long)]
-    pub(crate) other_cluster: bool,
     /// Print the whole plan, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Don't ask for confirmation
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Export {
+    /// The prefix of the keys, or '' for all keys
+    pub(crate) prefix: OsString,
+    /// Also export keys that have a lease
+    #[arg(long)]
+    pub(crate) leased: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Import {
+    /// The output of `export` or of `get -w json`, or - for standard input
+    pub(crate) file: PathBuf,
+    /// The prefix that all keys in the file have. An export names its own
+    #[arg(long)]
+    pub(crate) prefix: Option<OsString>,
+    /// Replace the file's prefix with this one
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) dest_prefix: Option<OsString>,
+    /// Also delete the keys under the prefix that the file lacks
+    #[arg(long)]
+    pub(crate) prune: bool,
     #[command(flatten)]
-    pub(crate) old_state: OldState,
+    pub(crate) guards: Guards,
 }

@@ -3,14 +3,14 @@
 use super::older::Older;
 use super::{is_unimplemented, watched};
 use crate::session::retry::retry;
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use quorate_base::types::Revision;
 use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quorate::{DiffRequest, Difference, PastRequest};
 use std::cmp::Ordering;
-use std::vec;
+use std::{io, vec};
 use tonic::Status;
 
 /// The number of keys in the first page. Every page is expensive, because the member counts all remaining keys in the
@@ -24,7 +24,7 @@ fn is_compacted(error: &ClientError) -> bool {
 }
 
 /// Pages through a range at one revision, in key order.
-struct Pages<'c> {
+pub(crate) struct Pages<'c> {
     client: &'c Client,
     /// The request for the next page, or `None` after the last one.
     request: Option<RangeRequest>,
@@ -33,7 +33,12 @@ struct Pages<'c> {
 }
 
 impl<'c> Pages<'c> {
-    fn new(client: &'c Client, diff: &DiffRequest, revision: Revision, retries: bool) -> Self {
+    pub(crate) fn new(
+        client: &'c Client,
+        diff: &DiffRequest,
+        revision: Revision,
+        retries: bool,
+    ) -> Self {
         let request = RangeRequest {
             key: diff.key.clone(),
             range_end: diff.range_end.clone(),
@@ -76,7 +81,14 @@ impl<'c> Pages<'c> {
         }
     }
 
-    async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
+    /// Lets the next page begin at `key`, unless it begins later anyway.
+    fn skip_to(&mut self, key: &Bytes) {
+        if let Some(request) = self.request.as_mut().filter(|it| it.key < *key) {
+            request.key = key.clone();
+        }
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
         loop {
             if let Some(pair) = self.pairs.next() {
                 return Ok(Some(pair));
@@ -119,32 +131,26 @@ fn next_limit(limit: i64, page: &[KeyValue]) -> i64 {
 /// The older side of a comparison.
 enum Then<'c> {
     Cluster(Pages<'c>),
-    /// Also holds the number of the next page, and the remaining pairs of the current page.
-    Older(&'c Older, usize, vec::IntoIter<KeyValue>),
+    File(Box<dyn Iterator<Item = io::Result<KeyValue>> + Send + 'c>),
 }
 
 impl Then<'_> {
     async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
-        let (older, number, pairs) = match self {
-            Self::Cluster(pages) => return pages.next().await,
-            Self::Older(older, number, pairs) => (older, number, pairs),
-        };
         let unreadable = |error| Status::internal(format!("cannot read a temporary file: {error}"));
-        while pairs.len() == 0
-            && let Some(page) = older.page(*number).map_err(unreadable)?
-        {
-            (*number, *pairs) = (*number + 1, page.into_iter());
+        match self {
+            Self::Cluster(pages) => pages.next().await,
+            Self::File(pairs) => Ok(pairs.next().transpose().map_err(unreadable)?),
         }
-        Ok(pairs.next())
     }
 }
 
-pub(super) struct Compared<'c> {
+pub(crate) struct Compared<'c> {
     then: Then<'c>,
     now: Pages<'c>,
     /// For each of the two revisions, the next key-value pair that has not been compared yet.
     waiting: (Option<KeyValue>, Option<KeyValue>),
     has_begun: bool,
+    skips_new_keys: bool,
 }
 
 impl<'c> Compared<'c> {
@@ -157,17 +163,33 @@ impl<'c> Compared<'c> {
     ) -> Self {
         Self {
             then: match older {
-                Some(older) => Then::Older(older, 0, Vec::new().into_iter()),
+                Some(older) => Then::File(Box::new(older.pairs.iter())),
                 None => Then::Cluster(Pages::new(client, request, request.from, retries)),
             },
             now: Pages::new(client, request, request.to, retries),
             waiting: (None, None),
             has_begun: false,
+            skips_new_keys: false,
+        }
+    }
+
+    /// Compares `pairs`, which are in key order, with the revision `request.to`. With `skips_new_keys`, other keys don't
+    /// count, and long runs of them aren't read.
+    pub(crate) fn with_pairs(
+        client: &'c Client,
+        pairs: impl Iterator<Item = io::Result<KeyValue>> + Send + 'c,
+        request: &DiffRequest,
+        skips_new_keys: bool,
+    ) -> Self {
+        Self {
+            then: Then::File(Box::new(pairs)),
+            skips_new_keys,
+            ..Self::new(client, None, request, true)
         }
     }
 
     /// The next key that has different values or leases at the two revisions, or exists at only one.
-    pub(super) async fn next(&mut self) -> Result<Option<Difference>, ClientError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Difference>, ClientError> {
         while let Some(found) = self.next_key().await? {
             let lease = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.lease);
             if !found.same_value || lease(&found.then) != lease(&found.now) {
@@ -182,6 +204,15 @@ impl<'c> Compared<'c> {
         if !self.has_begun {
             self.has_begun = true;
             self.waiting = (self.then.next().await?, self.now.next().await?);
+        }
+        if self.skips_new_keys {
+            let Some(then) = &self.waiting.0 else {
+                return Ok(None);
+            };
+            self.now.skip_to(&then.key);
+            while self.waiting.1.as_ref().is_some_and(|it| it.key < then.key) {
+                self.waiting.1 = self.now.next().await?;
+            }
         }
         let order = match &self.waiting {
             (None, None) => return Ok(None),

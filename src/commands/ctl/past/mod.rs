@@ -6,8 +6,9 @@
 //! * [`times`]: which revision was current at a given time.
 //! * [`history`](mod@history): the changes of a range, newest first; [`watched`]: the watch-based fallback for etcd.
 //! * [`json`]: the output of `history` and `diff` for programs.
-//! * [`revert`](mod@revert): writes earlier values back as new revisions; [`remote`]: its calls; [`limits`]: what it can write.
+//! * [`revert`](mod@revert): writes earlier values back as new revisions; [`carry_out`]: its preview and result; [`remote`]: its calls; [`limits`]: what it can write.
 
+mod carry_out;
 mod compared;
 mod difference;
 mod history;
@@ -20,6 +21,8 @@ mod revert;
 mod times;
 pub mod watched;
 
+pub(super) use carry_out::preview_and_write;
+pub(super) use compared::{Compared, Pages};
 pub(super) use difference::diff;
 pub(super) use history::history;
 pub(super) use remote::Remote;
@@ -59,11 +62,17 @@ pub fn is_unimplemented(error: &ClientError) -> bool {
 }
 
 /// The cluster's revision, read through a key that the user is allowed to read.
-async fn current_revision(client: &Client, key: &Bytes) -> Result<Revision, ClientError> {
+pub(super) async fn current_revision(
+    client: &Client,
+    key: &Bytes,
+) -> Result<Revision, ClientError> {
     Ok(current_header(client, key).await?.revision)
 }
 
-async fn current_header(client: &Client, key: &Bytes) -> Result<ResponseHeader, ClientError> {
+pub(super) async fn current_header(
+    client: &Client,
+    key: &Bytes,
+) -> Result<ResponseHeader, ClientError> {
     let request = RangeRequest {
         key: key.clone(),
         count_only: true,
@@ -105,7 +114,7 @@ fn advise_older(session: &Session, flags: &OldState, failure: &Failure) {
 
 /// Warns that a command prints text instead of the requested format. It doesn't fail, because scripts that set
 /// `ETCDCTL_WRITE_OUT` for all their commands rely on the text.
-fn warn_unless_text(session: &Session, command: &str) {
+pub(super) fn warn_unless_text(session: &Session, command: &str) {
     if session.format != Format::Simple {
         let format = &session.global.write_out;
         complain(&format!(

@@ -7,17 +7,16 @@ use crate::archive_progress::Meter;
 use crate::options::{Moment, OldState};
 use crate::outcome::{Failure, complain};
 use crate::signal::fatal_signal;
+use crate::spool::Spool;
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use prost::Message;
 use quorate_archive::{Goal, descent};
 use quorate_base::config::BucketUrl;
-use quorate_base::env::{Disk, DiskFile, Env, disk};
+use quorate_base::env::{Disk, Env, disk};
 use quorate_base::telemetry::time_text;
 use quorate_base::types::{KeyRange, KeyValue, Revision};
 use quorate_directory::{from_archive, restore};
 use quorate_proto::mvccpb;
-use quorate_proto::quorate::PastResponse;
 use quorate_store::history::History;
 use quorate_store::mvcc::hash::hash_kv::{Abandoned, Waiting};
 use quorate_store::mvcc::{Refusal, RequestError, Store};
@@ -37,10 +36,7 @@ pub(super) struct Older {
     pub(super) history: History,
     /// For a state from the archive, the history with which each timeline began.
     pub(super) timelines: Vec<History>,
-    keys: usize,
-    file: Box<dyn DiskFile>,
-    /// The offset and the size of each page in the file.
-    pages: Vec<(u64, usize)>,
+    pub(super) pairs: Spool,
 }
 
 /// Runs a command that may load an [`Older`] state. If it does, a signal drops the command's future, which removes the
@@ -191,11 +187,9 @@ impl Older {
             },
             timelines: Vec::new(),
             remark: String::new(),
-            keys: 0,
-            file: disk.create(path)?,
-            pages: Vec::new(),
+            pairs: Spool::new(disk.create(path)?),
         };
-        let mut offset = 0;
+        let mut keys = 0;
         loop {
             check(abandoned)?;
             let (pairs, more) = match view.pairs_at(&range, revision, PAGE_KEYS, PAGE_BYTES) {
@@ -209,27 +203,14 @@ impl Older {
             if let Some(last) = pairs.last() {
                 range.start = [&last.key[..], &[0]].concat().into();
             }
-            older.keys += pairs.len();
-            meter.show(format_args!("copying the keys: {} so far", older.keys));
-            let pairs = pairs.into_iter().map(on_wire).collect();
-            let page = PastResponse { pairs, more }.encode_to_vec();
-            let written = older.file.write_all_at(&page, offset);
+            keys += pairs.len();
+            meter.show(format_args!("copying the keys: {keys} so far"));
+            let written = older.pairs.add(pairs.into_iter().map(on_wire).collect());
             written.with_context(|| format!("cannot write {}", path.display()))?;
-            older.pages.push((offset, page.len()));
-            offset += page.len() as u64;
             if !more {
                 return Ok(older);
             }
         }
-    }
-
-    /// The pairs of one page in key order, or `None` after the last page.
-    pub(super) fn page(&self, number: usize) -> io::Result<Option<Vec<mvccpb::KeyValue>>> {
-        let Some(&(offset, bytes)) = self.pages.get(number) else {
-            return Ok(None);
-        };
-        let page = Bytes::from(self.file.read_vec_at(bytes, offset)?);
-        Ok(Some(PastResponse::decode(page)?.pairs))
     }
 }
 

@@ -27,7 +27,11 @@ pub(crate) struct Remote<'c>(
 impl<'c> Remote<'c> {
     /// For looking at the cluster's own history.
     pub(crate) fn of(client: &'c Client) -> Self {
-        Self(client, None, "")
+        Self::as_user(client, "")
+    }
+
+    pub(crate) fn as_user(client: &'c Client, user: &'c str) -> Self {
+        Self(client, None, user)
     }
 }
 

@@ -92,9 +92,10 @@ fn expected(before: &[OsString], typed: &[u8]) -> Option<Expected> {
             Some(Expected::OneOf(names.map(str::to_owned).collect()))
         }
         // Range ends are not completed. One Tab too many would turn `del KEY` into the deletion of a range.
-        (["get" | "put" | "del" | "ls" | "watch" | "history" | "diff" | "revert"], 0) => {
-            Some(Expected::Key)
-        }
+        (
+            ["get" | "put" | "del" | "ls" | "watch" | "history" | "diff" | "revert" | "export"],
+            0,
+        ) => Some(Expected::Key),
         (["member", "remove" | "update" | "promote" | "demote"] | ["move-leader"], 0)
         | (["member", "swap"], 0 | 1) => Some(Expected::Member),
         _ => None,
