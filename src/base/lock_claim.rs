@@ -86,10 +86,10 @@ impl Claim {
         self.written.map(|it| it.create_revision)
     }
 
-    /// The key's mod revision, if this call wrote it last.
-    pub fn last_written(&self, seen: Option<Seen>) -> Option<Revision> {
-        let own = self.written?.mod_revision;
-        (seen?.mod_revision == own).then_some(own)
+    /// The revision of this call's last write, if an older key was ahead then.
+    pub fn waited_since(&self) -> Option<Revision> {
+        let written = self.written?;
+        (!written.is_first).then_some(written.mod_revision)
     }
 
     /// `None` if the key must stay.

@@ -2,7 +2,7 @@
 
 use crate::harness::auth::of;
 use crate::harness::process::{BINARY, Server, command, etcd, serve, signal};
-use crate::harness::{Cluster, TIMEOUT, eventually};
+use crate::harness::{Cluster, TIMEOUT, copy_dir, eventually};
 use crate::lock::{Waiting, grant, queue, unlock, wait_for_queue};
 use crate::lock_retry::{SERVICES, acquire, wait_for_writes, with_leases};
 use quorate::client::{Client, Options, Place, Session};
@@ -205,7 +205,31 @@ async fn wait_for_withdrawal(cluster: &Cluster, revision_before: i64) {
         (now.header?.revision == revision_before + 2).then_some(())
     })
     .await;
-    assert_eq!(queue(cluster, "l/").await, []);
+    let left = queue(cluster, "l/").await;
+    assert!(left.iter().all(|it| it.mod_revision <= revision_before));
+}
+
+#[tokio::test]
+async fn waiter_leaves_although_its_member_crashed_before_it_had_applied_the_join() {
+    let mut cluster = Cluster::started(1);
+    with_leases(&cluster).await;
+    acquire(&cluster, 0, SERVICES[0], 1).await.unwrap().unwrap();
+    let before = queue(&cluster, "l/").await[0].mod_revision;
+    let dir = cluster.data_dir(0);
+    let crashed = dir.with_extension("crashed");
+    cluster.gates[0].hang();
+    let lost = acquire(&cluster, 0, SERVICES[0], 2);
+    let is_written = async || (cluster.gates[0].waiting() > 0).then_some(());
+    eventually("the join to be written", is_written).await;
+    copy_dir(&dir, &crashed);
+    cluster.gates[0].release();
+    lost.abort();
+    cluster.stop(0);
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::rename(crashed, dir).unwrap();
+    cluster.start(0);
+    wait_for_withdrawal(&cluster, before).await;
+    assert_eq!(queue(&cluster, "l/").await[0].lease, 1);
 }
 
 #[tokio::test]
@@ -491,21 +515,21 @@ async fn waiter_that_loses_a_permission_fails_and_its_key_goes() {
     }
 }
 
-/// Makes a raw call with `lease` at `server`, and returns once the cluster has recorded that it waits there.
+/// Makes a raw call with `lease` at `server`, and returns once that member has applied its join.
 async fn wait_at(server: &Server, lease: i64) -> Waiting<()> {
     let url = format!("http://{}", server.place.endpoint);
     let mut client = LockClient::new(Endpoint::new(url).unwrap().connect().await.unwrap());
-    let name = "job".into();
+    let (name, key) = ("job".into(), format!("job/{lease}"));
+    let written = || {
+        let fields = server.text(&["get", &key, "-w", "fields"]);
+        let line = fields.lines().find(|it| it.contains("ModRevision"));
+        line.map(str::to_owned)
+    };
+    let before = written();
     let call =
         tokio::spawn(async move { client.lock(LockRequest { name, lease }).await.map(drop) });
-    server.wait_for_log("recorded a waiter");
+    eventually("the join", async || (written() != before).then_some(())).await;
     call
-}
-
-fn logging() -> Command {
-    let mut program = serve();
-    program.env("ETCD_LOG_LEVEL", "debug");
-    program
 }
 
 /// Grants leases 1 to 4, and lets the first hold the lock `job`.
@@ -522,7 +546,7 @@ async fn with_holder(server: &Server) -> Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_of_a_crashed_member_leave_unless_they_have_won_or_were_retried() {
-    let (mut servers, _) = Server::three(logging);
+    let (mut servers, _) = Server::three(serve);
     let client = with_holder(&servers[1]).await;
     let winner = wait_at(&servers[0], 2).await;
     let lost = wait_at(&servers[0], 3).await;
@@ -546,7 +570,7 @@ async fn waiters_of_a_crashed_member_leave_unless_they_have_won_or_were_retried(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiter_of_a_paused_member_leaves_although_it_is_first_and_is_told_to_retry() {
-    let (servers, _) = Server::three(logging);
+    let (servers, _) = Server::three(serve);
     let client = with_holder(&servers[1]).await;
     let lost = wait_at(&servers[0], 2).await;
     servers[0].signal(Signal::STOP);
@@ -559,12 +583,12 @@ async fn waiter_of_a_paused_member_leaves_although_it_is_first_and_is_told_to_re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sole_member_removes_the_waiters_of_its_last_run() {
-    let mut server = Server::start(logging(), &[]);
+    let mut server = Server::start(serve(), &[]);
     let client = with_holder(&server).await;
     let lost = wait_at(&server, 2).await;
     server.kill();
     lost.await.unwrap().unwrap_err();
-    server.spawn_again(logging(), &[]);
+    server.spawn_again(serve(), &[]);
     server.becomes_ready();
     let next = wait_at(&server, 3).await;
     server.text(&["del", "job/1"]);

@@ -97,6 +97,7 @@ pub fn txn(request: wire::TxnRequest) -> Result<Txn, Invalid> {
         compare: request.compare.into_iter().map(compare).collect(),
         success: operations(request.success)?,
         failure: operations(request.failure)?,
+        join: None,
     })
 }
 

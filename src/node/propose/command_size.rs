@@ -152,6 +152,7 @@ mod tests {
                     compare,
                     success,
                     failure: Vec::new(),
+                    join: None,
                 })
             };
             let inner = Operation::DeleteRange(delete.clone());

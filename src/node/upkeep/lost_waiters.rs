@@ -169,6 +169,7 @@ impl LostWaiters<'_> {
             }],
             success: vec![Operation::DeleteRange(DeleteRange { range, prev_kv })],
             failure: Vec::new(),
+            join: None,
         };
         propose(Command::Txn(delete)).await?.result?;
         Ok(())

@@ -4,8 +4,12 @@
 //! waiter/<key>    version, the key's mod revision and lease, member, run
 //! ```
 //!
-//! A row promises that no caller has been told that the key holds its lock. So a call removes its row before it wins, and
-//! another member abandons the row before it deletes the key. Whichever of those comes first in the log excludes the other.
+//! The command that puts the key also writes the row, if an older key is ahead. A row promises that no caller has been told
+//! that the key holds its lock. So a call removes its row before it wins, and another member abandons the row before it
+//! deletes the key. Whichever of those comes first in the log excludes the other.
+//!
+//! A member can crash after the entry that lets its call win. The log can't show whether the response was sent, so that key
+//! stays until its lease ends. A key that is first at once gets no row, because a second entry would only move that moment.
 //!
 //! A row counts only while the key has its mod revision. So writes and deletes needn't know about rows, and no row decides
 //! what a command does to a key.
@@ -16,7 +20,7 @@ use crate::mvcc::{Error, ReadView};
 use crate::storage::varint::{put_i64, put_u64};
 use crate::storage::{Family, keys};
 use bytes::Bytes;
-use quorate_base::types::{LeaseId, NodeId, Revision};
+use quorate_base::types::{KeyRange, LeaseId, NodeId, Revision};
 
 /// One run of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +35,14 @@ impl Host {
     pub const NONE: Self = Self { member: 0, run: 0 };
 }
 
+/// Makes a transaction write the row of `key`, if it puts that key and `queue` has an older one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Join {
+    pub key: Bytes,
+    pub queue: KeyRange,
+    pub host: Host,
+}
+
 /// A change to the row of `key`. It is rejected with `KeyNotFound` if it comes too late.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaiterChange {
@@ -42,7 +54,7 @@ pub struct WaiterChange {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaiterStep {
-    /// Only for the call that wrote the key last, and has seen another key ahead of it since.
+    /// Writes the row. Members propose a [`Join`] instead, but stored logs can have this step.
     Wait(Host),
     Win,
     /// Lets the key be deleted. If the key has changed or is gone, this removes the row.

@@ -134,6 +134,7 @@ mod tests {
             compare: Vec::new(),
             success,
             failure,
+            join: None,
         }
     }
 

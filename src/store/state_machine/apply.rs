@@ -321,7 +321,13 @@ fn carry_out(
             let (deleted, prev_kvs) = txn.delete_range(&delete.range, delete.prev_kv, reply)?;
             Outcome::DeleteRange { deleted, prev_kvs }
         }
-        Command::Txn(command) => txn::apply(txn, &command, reply)?,
+        Command::Txn(command) => {
+            let outcome = txn::apply(txn, &command, reply)?;
+            if let Some(join) = &command.join {
+                txn.record_join(join)?;
+            }
+            outcome
+        }
         Command::Compact { revision } => {
             txn.compact(revision)?;
             Outcome::Compacted

@@ -88,6 +88,7 @@ mod tests {
             }],
             success: vec![Operation::Put(put)],
             failure: Vec::new(),
+            join: None,
         })
     }
 

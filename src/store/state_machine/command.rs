@@ -8,7 +8,7 @@ use quorate_base::types::{KeyRange, LeaseId, NodeId, RangeQuery, Revision};
 
 use crate::auth::AuthStore;
 pub use crate::auth::{Caller, Change};
-pub use crate::mvcc::waiters::{Host, WaiterChange, WaiterStep};
+pub use crate::mvcc::waiters::{Host, Join, WaiterChange, WaiterStep};
 pub use crate::mvcc::{
     Alarm, AlarmKind, Archived, Counted, Cut, DowngradeTarget, FeatureLevel, Fence,
     MemberAttributes, Shortage, TokenId,
@@ -106,7 +106,7 @@ pub enum Command {
     RemoveQuota {
         prefix: Bytes,
     },
-    /// Records that a Lock or Campaign call waits at a member, or that it has stopped waiting.
+    /// Records that a Lock or Campaign call has stopped waiting.
     Waiter(WaiterChange),
 }
 
@@ -169,6 +169,8 @@ pub struct Txn {
     pub compare: Vec<Compare>,
     pub success: Vec<Operation>,
     pub failure: Vec<Operation>,
+    /// Set if a Lock or Campaign call puts its key with this transaction. Never set in a nested one.
+    pub join: Option<Box<Join>>,
 }
 
 impl Txn {

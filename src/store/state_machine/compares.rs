@@ -369,6 +369,7 @@ mod tests {
             compare: (0..64).map(compare).collect(),
             success,
             failure: Vec::new(),
+            join: None,
         };
         let txn = txn(vec![Operation::Txn(txn(Vec::new())); 64]);
         let mut compares = Compares::new(&keys, &txn);

@@ -23,7 +23,7 @@ use quorate_base::types::{
 };
 use quorate_node::{Node, NodeError, ReadLimits};
 use quorate_store::state_machine::command::{
-    Compare, CompareTarget, DeleteRange, Operation, Put, Relation, Txn, WaiterChange,
+    Compare, CompareTarget, DeleteRange, Operation, Put, Relation, Txn, WaiterChange, WaiterStep,
 };
 use quorate_store::state_machine::outcome::{OperationResult, TxnOutcome};
 use quorate_store::state_machine::{Caller, Command, Outcome, Refusal, Reply};
@@ -169,6 +169,7 @@ pub(in crate::api) async fn read_together(
             compare: Vec::new(),
             success: reads.clone(),
             failure: Vec::new(),
+            join: None,
         };
         let deadline = call.next_deadline();
         let (reads, limits) = (&call.node().reads, ReadLimits::until(deadline.at));
@@ -197,9 +198,14 @@ async fn propose(call: &Call, command: Command, deadline: Deadline) -> Result<Re
     (proposed.await).map_err(|error| passed_on(&status::failed(error, deadline)))
 }
 
-/// Returns false if the change comes too late.
-pub(in crate::api) async fn record(call: &Call, change: WaiterChange) -> Result<bool, Status> {
-    let command = Command::Waiter(change);
+/// Removes a waiter's record. Returns false if the waiter was abandoned, or its key has changed since `written`.
+pub(in crate::api) async fn win(
+    call: &Call,
+    key: Bytes,
+    written: Revision,
+) -> Result<bool, Status> {
+    let step = WaiterStep::Win;
+    let command = Command::Waiter(WaiterChange { key, written, step });
     let reply = call.holding(|| propose(call, command.clone(), call.next_deadline()));
     match reply.await? {
         Reply {
@@ -266,6 +272,7 @@ pub(in crate::api) fn if_equal(key: &Bytes, target: CompareTarget, then: Vec<Ope
         }],
         success: then,
         failure: Vec::new(),
+        join: None,
     }
 }
 

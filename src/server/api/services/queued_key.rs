@@ -5,6 +5,7 @@
 use crate::api::calls::Call;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::stream::Replies;
+use crate::api::messages::convert::queue_range;
 use crate::api::messages::status;
 use crate::api::services::lock_queue::{self, Spot, passed_on};
 use crate::api::services::withdrawal;
@@ -16,7 +17,7 @@ use quorate_base::env::tasks::{spawn, spawn_on};
 use quorate_base::lock_claim::{Claim, Company, Obstacle, SESSION_EXPIRED, Seen, Step, View};
 use quorate_base::types::{KeyRange, LeaseId, Revision};
 use quorate_node::{NodeError, Requester};
-use quorate_store::state_machine::command::{CompareTarget, Txn, WaiterChange, WaiterStep};
+use quorate_store::state_machine::command::{CompareTarget, Host, Join, Txn};
 use quorate_store::state_machine::{Caller, Command};
 use quorate_store::watch::Interest;
 use std::future::ready;
@@ -58,6 +59,7 @@ pub(in crate::api) async fn acquire<Response: Message>(
         },
         caller: call.caller.clone(),
         lease,
+        host: call.node().waiters_host(),
         claim: Mutex::new(Claim::new(lease)),
     });
     // The first write succeeds only if the key doesn't exist. Otherwise a delayed first write could overwrite the key
@@ -65,10 +67,9 @@ pub(in crate::api) async fn acquire<Response: Message>(
     let mut view = queued.write(call, View::default(), value.clone()).await?;
     call.audit_allowed();
     let found_at = view.revision;
-    let mut recorded = None;
     loop {
         let claim = *queued.claim.lock();
-        let step = queued.record(call, claim, view.own, &mut recorded).await;
+        let step = queued.next(call, claim, view.own).await;
         let mut step = step.map_err(after_joining)?;
         if planted(Canary::WinsWithoutKey) && value.is_some() && step == Step::Lost {
             step = view.ahead.as_ref().map_or(Step::Won, |_| Step::Wait);
@@ -122,39 +123,22 @@ struct QueuedKey {
     spot: Spot,
     caller: Caller,
     lease: LeaseId,
+    /// `None` if the call's writes don't record it as a waiter.
+    host: Option<Host>,
     claim: Mutex<Claim>,
 }
 
 impl QueuedKey {
-    /// Returns the next step, once the cluster's record allows it. `recorded` is the key's mod revision in that record.
-    async fn record(
-        &self,
-        call: &Call,
-        claim: Claim,
-        own: Option<Seen>,
-        recorded: &mut Option<Revision>,
-    ) -> Result<Step, Status> {
-        let (node, step) = (&self.spot.node, claim.next(own));
-        let Some(written) = claim.last_written(own) else {
-            return Ok(step);
-        };
-        let record = |step| {
-            let key = self.spot.key.clone();
-            lock_queue::record(call, WaiterChange { key, written, step })
-        };
-        match (step, *recorded == Some(written)) {
-            (Step::Wait, false) if let Some(host) = node.waiters_host() => {
-                // If the key has changed meanwhile, the wait ends at once.
-                record(WaiterStep::Wait(host)).await?;
-                *recorded = Some(written);
-                tracing::debug!(revision = written, "recorded a waiter for a lock");
-            }
-            // The leader may have given this member up. A rewrite saves the key, unless it is already gone.
-            (Step::Won, true) => {
-                let has_won = record(WaiterStep::Win).await?;
-                return Ok(if has_won { step } else { Step::Write(written) });
-            }
-            _ => {}
+    /// Returns the next step. A recorded waiter can only win once its record is gone.
+    async fn next(&self, call: &Call, claim: Claim, own: Option<Seen>) -> Result<Step, Status> {
+        let step = claim.next(own);
+        // The leader may have given this member up. A rewrite saves the key, unless it is already gone.
+        if step == Step::Won
+            && self.host.is_some()
+            && let Some(written) = claim.waited_since()
+            && !lock_queue::win(call, self.spot.key.clone(), written).await?
+        {
+            return Ok(Step::Write(written));
         }
         Ok(step)
     }
@@ -174,8 +158,14 @@ impl QueuedKey {
         // the new key itself.
         then.insert(1, lock_queue::put(&self.spot.key, value, self.lease));
         let unchanged = CompareTarget::Mod(before.map_or(0, |it| it.mod_revision));
+        let join = self.host.map(|host| Join {
+            key: self.spot.key.clone(),
+            queue: queue_range(&self.spot.name),
+            host,
+        });
         let txn = Txn {
             failure: reads,
+            join: join.map(Box::new),
             ..lock_queue::if_equal(&self.spot.key, unchanged, then)
         };
         call.holding(|| async {

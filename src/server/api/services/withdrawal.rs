@@ -95,6 +95,7 @@ async fn look(spot: &Spot, create_revision: Option<Revision>) -> Result<View, No
         compare: Vec::new(),
         success: spot.reads(create_revision),
         failure: Vec::new(),
+        join: None,
     };
     let limits = ReadLimits::until(Instant::now() + STEP_TIMEOUT);
     let read = spot

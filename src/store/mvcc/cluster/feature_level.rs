@@ -50,7 +50,7 @@ pub const UNDO_RESERVE: FeatureLevel = 16;
 /// A cluster can have replicas (format 2 of a membership).
 pub const REPLICAS: FeatureLevel = 16;
 
-/// The cluster records which member serves each waiter for a lock (`Command::Waiter`).
+/// The cluster records which member serves each waiter for a lock (`Txn::join`, `Command::Waiter`).
 pub const WAITERS: FeatureLevel = 16;
 
 /// An import can bring leases before it ends (`Fill::lease_row`).

@@ -5,7 +5,7 @@ use super::words::{Reader, put_alarm, put_flag, put_key_range, put_list, put_que
 use super::{CodecError, LEVELS_MAX};
 use crate::mvcc::{Counted, Cut, Quota, Shortage};
 use crate::state_machine::command::{
-    AlarmChange, Archived, Command, Compare, CompareTarget, DeleteRange, Fence, Fill, Host,
+    AlarmChange, Archived, Command, Compare, CompareTarget, DeleteRange, Fence, Fill, Host, Join,
     LeaseMark, MemberAttributes, Operation, Put, Relation, TokenId, Txn, WaiterChange, WaiterStep,
 };
 use crate::storage::varint::{put_bytes, put_i64, put_u64};
@@ -42,6 +42,8 @@ const SET_QUOTA: u8 = 23;
 const REMOVE_QUOTA: u8 = 24;
 const MARK_LAPSED: u8 = 25;
 const WAITER: u8 = 26;
+/// A transaction, followed by its [`Join`].
+const JOIN: u8 = 27;
 
 /// Whether a command exists only in the second format of batches.
 pub(super) fn needs_level(command: &Command) -> bool {
@@ -59,6 +61,7 @@ pub(super) fn needs_level(command: &Command) -> bool {
             | Command::EndToken { .. }
             | Command::MarkLapsed { .. }
             | Command::Waiter(_)
+            | Command::Txn(Txn { join: Some(_), .. })
             | Command::AgeTokens { .. }
     )
 }
@@ -68,7 +71,15 @@ pub(super) fn put_command(out: &mut BytesMut, command: &Command) {
     match command {
         Command::Put(put) => put_put(out, put),
         Command::DeleteRange(delete) => put_delete(out, delete),
-        Command::Txn(txn) => put_txn(out, txn),
+        Command::Txn(txn) => match &txn.join {
+            None => put_txn(out, TXN, txn),
+            Some(join) => {
+                put_txn(out, JOIN, txn);
+                put_bytes(out, &join.key);
+                put_key_range(out, &join.queue);
+                put_host(out, join.host);
+            }
+        },
         Command::Compact { revision } => {
             out.put_u8(COMPACT);
             put_i64(out, *revision);
@@ -205,8 +216,7 @@ pub(super) fn put_command(out: &mut BytesMut, command: &Command) {
             match change.step {
                 WaiterStep::Wait(host) => {
                     out.put_u8(0);
-                    put_u64(out, host.member);
-                    put_u64(out, host.run);
+                    put_host(out, host);
                 }
                 WaiterStep::Win => out.put_u8(1),
                 WaiterStep::Abandon => out.put_u8(2),
@@ -226,6 +236,15 @@ pub(super) fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecErro
         PUT => Command::Put(read_put(reader)?),
         DELETE_RANGE => Command::DeleteRange(read_delete(reader)?),
         TXN => Command::Txn(read_txn(reader, LEVELS_MAX)?),
+        JOIN => {
+            let mut txn = read_txn(reader, LEVELS_MAX)?;
+            txn.join = Some(Box::new(Join {
+                key: reader.bytes()?,
+                queue: reader.key_range()?,
+                host: read_host(reader)?,
+            }));
+            Command::Txn(txn)
+        }
         COMPACT => Command::Compact {
             revision: reader.input.i64()?,
         },
@@ -333,10 +352,7 @@ pub(super) fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecErro
             key: reader.bytes()?,
             written: reader.input.i64()?,
             step: match reader.input.u8()? {
-                0 => WaiterStep::Wait(Host {
-                    member: reader.input.u64()?,
-                    run: reader.input.u64()?,
-                }),
+                0 => WaiterStep::Wait(read_host(reader)?),
                 1 => WaiterStep::Win,
                 2 => WaiterStep::Abandon,
                 _ => return Err(CodecError::Malformed),
@@ -347,6 +363,18 @@ pub(super) fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecErro
             incarnation: reader.input.u64()?,
         },
         _ => return Err(CodecError::Malformed),
+    })
+}
+
+fn put_host(out: &mut BytesMut, host: Host) {
+    put_u64(out, host.member);
+    put_u64(out, host.run);
+}
+
+fn read_host(reader: &mut Reader<'_>) -> Result<Host, CodecError> {
+    Ok(Host {
+        member: reader.input.u64()?,
+        run: reader.input.u64()?,
     })
 }
 
@@ -403,8 +431,8 @@ fn read_delete(reader: &mut Reader<'_>) -> Result<DeleteRange, CodecError> {
     })
 }
 
-fn put_txn(out: &mut BytesMut, txn: &Txn) {
-    out.put_u8(TXN);
+fn put_txn(out: &mut BytesMut, tag: u8, txn: &Txn) {
+    out.put_u8(tag);
     put_list(out, &txn.compare, put_compare);
     put_list(out, &txn.success, put_operation);
     put_list(out, &txn.failure, put_operation);
@@ -417,6 +445,7 @@ fn read_txn(reader: &mut Reader<'_>, depth: usize) -> Result<Txn, CodecError> {
         compare: reader.list(read_compare)?,
         success: reader.list(|reader| read_operation(reader, depth))?,
         failure: reader.list(|reader| read_operation(reader, depth))?,
+        join: None,
     })
 }
 
@@ -428,7 +457,7 @@ fn put_operation(out: &mut BytesMut, operation: &Operation) {
         }
         Operation::Put(put) => put_put(out, put),
         Operation::DeleteRange(delete) => put_delete(out, delete),
-        Operation::Txn(txn) => put_txn(out, txn),
+        Operation::Txn(txn) => put_txn(out, TXN, txn),
     }
 }
 

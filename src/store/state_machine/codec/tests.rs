@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::auth::{Access, AuthStore, Password, Permission, Role, State, User};
+use crate::mvcc::waiters::{Host, Join, WaiterChange};
 use crate::mvcc::{Cut, Shortage};
 use crate::state_machine::command::{
     Alarm, AlarmChange, AlarmKind, Caller, Change, Command, Compare, CompareTarget, DeleteRange,
@@ -30,6 +31,14 @@ fn key_range() -> impl Strategy<Value = KeyRange> {
         bytes().prop_map(RangeEnd::Before)
     ];
     (bytes(), end).prop_map(|(start, end)| KeyRange { start, end })
+}
+
+fn join() -> impl Strategy<Value = Option<Box<Join>>> {
+    let parts = (bytes(), key_range(), any::<(u64, u64)>());
+    proptest::option::of(parts.prop_map(|(key, queue, (member, run))| {
+        let host = Host { member, run };
+        Box::new(Join { key, queue, host })
+    }))
 }
 
 fn query() -> impl Strategy<Value = RangeQuery> {
@@ -184,6 +193,7 @@ fn command() -> impl Strategy<Value = Command> {
                     compare,
                     success,
                     failure,
+                    join: None,
                 })
             })
     });
@@ -211,10 +221,11 @@ fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         put().prop_map(Command::Put),
         delete().prop_map(Command::DeleteRange),
-        txn.prop_map(|(compare, success, failure)| Command::Txn(Txn {
+        (txn, join()).prop_map(|((compare, success, failure), join)| Command::Txn(Txn {
             compare,
             success,
-            failure
+            failure,
+            join,
         })),
         any::<i64>().prop_map(|revision| Command::Compact { revision }),
         (alarm(), any::<bool>()).prop_map(|(alarm, on)| Command::Alarm(AlarmChange { alarm, on })),
@@ -283,10 +294,7 @@ fn command() -> impl Strategy<Value = Command> {
         bytes().prop_map(|prefix| Command::RemoveQuota { prefix }),
         (bytes(), any::<(i64, u64, u64)>(), 0..3usize).prop_map(
             |(key, (written, member, run), step)| {
-                use crate::mvcc::waiters::{
-                    Host, WaiterChange,
-                    WaiterStep::{Abandon, Wait, Win},
-                };
+                use crate::mvcc::waiters::WaiterStep::{Abandon, Wait, Win};
                 let step = [Wait(Host { member, run }), Win, Abandon][step];
                 Command::Waiter(WaiterChange { key, written, step })
             }
@@ -462,6 +470,7 @@ fn nested(depth: usize) -> Command {
         compare: Vec::new(),
         success: Vec::new(),
         failure: Vec::new(),
+        join: None,
     };
     let wrap = |inner| Txn {
         success: vec![Operation::Txn(inner)],

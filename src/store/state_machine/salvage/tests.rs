@@ -151,6 +151,7 @@ impl World {
                     }],
                     success: vec![self.operation(depth + 1)],
                     failure: vec![self.operation(depth + 1)],
+                    join: None,
                 })
             }
             _ => Operation::Put(self.put(key(number))),

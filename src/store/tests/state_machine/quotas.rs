@@ -121,6 +121,7 @@ fn step() -> impl Strategy<Value = Step> {
             compare: Vec::new(),
             success,
             failure: Vec::new(),
+            join: None,
         })
     });
     let plain = prop_oneof![
@@ -344,6 +345,7 @@ fn undo(put: Put) -> Command {
         compare: Vec::new(),
         success: vec![Operation::Put(put)],
         failure: vec![Operation::Range(read)],
+        join: None,
     })
 }
 

@@ -6,7 +6,7 @@ use quorate_base::types::{KeyRange, Position, RangeEnd, RangeQuery};
 use quorate_store::state_machine::codec::{
     NESTING_MAX, Stamp, decode_replies, decode_stamped, encode_replies,
 };
-use quorate_store::state_machine::command::{DeleteRange, Operation, Put, Txn};
+use quorate_store::state_machine::command::{DeleteRange, Host, Join, Operation, Put, Txn};
 use quorate_store::state_machine::outcome::OperationResult;
 use quorate_store::state_machine::{
     Awaited, BatchBuilder, Command, Entry, EntryBody, LEVELED_FORMAT_VERSION, Outcome, Refusal,
@@ -118,6 +118,7 @@ fn a_view_never_mixes_two_batches() {
                 compare: Vec::new(),
                 success: puts.collect(),
                 failure: Vec::new(),
+                join: None,
             };
             apply(&mut machine, &[Command::Txn(txn)]);
             if n % 50 == 20 {
@@ -323,6 +324,7 @@ fn skipping_reads_that_no_client_waits_for_does_not_affect_the_state() {
             compare: Vec::new(),
             success: vec![operation(put("b", "2")), Operation::Range(query.clone())],
             failure: Vec::new(),
+            join: None,
         };
         Command::Txn(Txn {
             compare: Vec::new(),
@@ -332,6 +334,7 @@ fn skipping_reads_that_no_client_waits_for_does_not_affect_the_state() {
                 Operation::Range(query),
             ],
             failure: Vec::new(),
+            join: None,
         })
     };
     // Read at the latest revision, an explicit readable one, a compacted one and a future one.
@@ -396,6 +399,7 @@ fn deepest_transaction() {
         compare: Vec::new(),
         success: vec![Operation::Put(innermost)],
         failure: Vec::new(),
+        join: None,
     };
     for _ in 0..NESTING_MAX {
         let success = vec![Operation::Txn(txn)];
@@ -403,6 +407,7 @@ fn deepest_transaction() {
             compare: Vec::new(),
             success,
             failure: Vec::new(),
+            join: None,
         };
     }
     let replies = apply(&mut machine, &[Command::Txn(txn)]);
@@ -607,6 +612,7 @@ fn replies_for_other_members_are_whole_or_omitted_and_leave_the_same_state() {
             compare: Vec::new(),
             success,
             failure: Vec::new(),
+            join: None,
         })
     };
     let read = |range| Operation::Range(RangeQuery::latest(range));
@@ -682,7 +688,7 @@ fn command_that_ends_a_token_keeps_its_format() {
 
 #[test]
 fn changes_of_a_waiter_keep_their_format() {
-    use quorate_store::state_machine::command::{Host, WaiterChange, WaiterStep};
+    use quorate_store::state_machine::command::{WaiterChange, WaiterStep};
     let sample = include_bytes!("../../../../tests/data/level-16/waiter.batch");
     let (member, run, written) = (161, 7, 2);
     let steps = [
@@ -695,6 +701,46 @@ fn changes_of_a_waiter_keep_their_format() {
         Command::Waiter(WaiterChange { key, written, step })
     });
     assert_eq!(encode(&commands), sample[..]);
+}
+
+fn join(key: &'static str, has_put: bool) -> Command {
+    let Command::Put(put) = put(key, "") else {
+        unreachable!()
+    };
+    let (member, run) = (161, 7);
+    Command::Txn(Txn {
+        compare: Vec::new(),
+        success: Vec::from_iter(has_put.then_some(Operation::Put(put))),
+        failure: Vec::new(),
+        join: Some(Box::new(Join {
+            key: key.into(),
+            queue: KeyRange::from_wire("l/".into(), "l0".into()),
+            host: Host { member, run },
+        })),
+    })
+}
+
+#[test]
+fn join_keeps_its_format_and_records_only_a_key_that_it_puts_behind_another() {
+    let sample = include_bytes!("../../../../tests/data/level-16/join.batch");
+    let joins = [join("l/2", true), join("l/1", true)];
+    assert_eq!(encode(&joins), sample[..]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = open(dir.path());
+    let entry = next(&machine, EntryBody::Commands(Bytes::from_static(sample)));
+    machine.apply(&[entry]).unwrap();
+    // Each row has a command, and then the revision in the record of `l/1`. The older `l/2` never has a record.
+    for (command, written) in [
+        (put("other", ""), 3),
+        (join("l/1", false), 3),
+        (join("l/2", true), 3),
+        (join("l/1", true), 6),
+    ] {
+        apply(&mut machine, &[command]);
+        let rows = machine.store().view().unwrap().waiters().unwrap();
+        let rows = Vec::from_iter(rows.into_iter().map(|it| (it.0, it.1.written)));
+        assert_eq!(rows, [(Bytes::from("l/1"), written)]);
+    }
 }
 
 #[test]

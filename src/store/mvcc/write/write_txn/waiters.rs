@@ -1,11 +1,34 @@
 //! Changes the rows of [waiters](crate::mvcc::waiters).
 
 use super::WriteTxn;
-use crate::mvcc::waiters::{Host, Waiter, WaiterChange, WaiterStep};
+use crate::mvcc::waiters::{Host, Join, Waiter, WaiterChange, WaiterStep};
 use crate::mvcc::{Error, Refusal, RequestError};
 use crate::storage::{Family, keys};
 
 impl WriteTxn<'_> {
+    /// Call this after the transaction's operations.
+    pub fn record_join(&mut self, join: &Join) -> Result<(), Error> {
+        let written = self.main();
+        let Some(own) = self.meta(&join.key)?.filter(|it| it.modified == written) else {
+            return Ok(());
+        };
+        // Every other key is older than a new one, so a first join reads at most two keys, however long the queue is.
+        let mut is_first = true;
+        self.visit(&join.queue, false, |other, _| {
+            is_first = other.create >= own.create;
+            is_first
+        })?;
+        if !is_first {
+            let waiter = Waiter {
+                written,
+                lease: own.lease,
+                host: join.host,
+            };
+            self.set_row(keys::of(keys::WAITER_PREFIX, &join.key), Some(waiter.row()));
+        }
+        Ok(())
+    }
+
     pub fn change_waiter(&mut self, change: &WaiterChange) -> Result<(), RequestError> {
         let (key, written) = (keys::of(keys::WAITER_PREFIX, &change.key), change.written);
         let unchanged = self.meta(&change.key)?.filter(|it| it.modified == written);

@@ -165,6 +165,7 @@ pub(crate) fn txn(words: &Words) -> Parsed<Txn> {
         compare: compares(plain.first().copied().unwrap_or(""))?,
         success: operations(of("then"))?,
         failure: operations(of("else"))?,
+        join: None,
     })
 }
 
@@ -205,6 +206,7 @@ fn operation(text: &str) -> Parsed<Operation> {
             compare: compares(part(0))?,
             success: operations(part(1))?,
             failure: operations(part(2))?,
+            join: None,
         }));
     }
     let (name, rest) = text.split_once(' ').ok_or("an operation has words")?;

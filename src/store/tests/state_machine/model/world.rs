@@ -144,6 +144,7 @@ pub(crate) fn txn() -> impl Strategy<Value = Txn> {
                     compare,
                     success,
                     failure,
+                    join: None,
                 })
             })
     });
@@ -156,6 +157,7 @@ pub(crate) fn txn() -> impl Strategy<Value = Txn> {
             compare,
             success,
             failure,
+            join: None,
         })
 }
 
