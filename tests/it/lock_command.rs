@@ -4,7 +4,7 @@ use crate::harness::process::{BINARY, Server, TIMEOUT, command, serve, signal};
 use crate::harness::terminal::Terminal;
 use quorate_base::env::process::{descendants, relations, send_signal};
 use rustix::process::{Pid, Signal, kill_process_group};
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -236,50 +236,33 @@ fn signals_are_passed_on_and_the_lock_is_held_until_the_command_ends() {
     }
 }
 
-#[test]
-fn signal_to_the_process_group_reaches_the_command_once() {
-    let server = Server::started(&[]);
-    let mut holder = Holder::start(server.client(), "lock job", REPORTS_SIGNALS);
-    for (sent, name) in [(Signal::INT, "INT\n"), (Signal::TERM, "TERM\n")] {
-        holder.signal_group(sent);
-        assert_eq!(holder.line(), name);
-    }
-    signal(&holder.child, Signal::USR2);
-    assert_eq!(holder.end_with(Some(7)).0, "");
+/// Starts [`REPORTS_SIGNALS`], and waits until the wrapper passes signals on. Also returns the wrapper and its helpers,
+/// parents first, and the command.
+fn reporting(server: &Server, line: &str) -> (Holder, Vec<u32>, u32) {
+    let script = REPORTS_SIGNALS.replace("ready;", "ready; echo $$;");
+    let mut holder = Holder::start(server.client(), line, &script);
+    let command = holder.line().trim().parse().unwrap();
+    signal(&holder.child, Signal::USR1);
+    assert_eq!(holder.line(), "USR1\n");
+    let mut own = descendants(holder.child.id(), &[]).unwrap();
+    let is_helper = |id| relations(id).is_some_and(|it| it.parent != command) && id != command;
+    own.retain(|it| is_helper(*it));
+    own.insert(0, holder.child.id());
+    (holder, own, command)
 }
 
 #[test]
-fn signal_to_any_list_of_processes_reaches_the_command_once() {
+fn signal_to_every_process_but_the_command_reaches_it_once() {
     let server = Server::started(&[]);
     for line in ["lock job", "lock --keep-running job"] {
-        let mut service = server.client();
-        service.env("INVOCATION_ID", "1");
-        let mut holder = Holder::start(service, line, REPORTS_SIGNALS);
-        let wrapper = holder.child.id();
-        let all = Vec::from_iter(
-            [wrapper]
-                .into_iter()
-                .chain(descendants(wrapper, &[]).unwrap()),
-        );
-        let those =
-            |test: &dyn Fn(u32) -> bool| Vec::from_iter(all.iter().copied().filter(|it| test(*it)));
-        let program = |id: u32| std::fs::read_link(format!("/proc/{id}/exe")).ok();
-        let is_child = |id| relations(id).is_some_and(|it| it.parent == wrapper);
-        for (list, sent, name) in [
-            (
-                those(&|it| program(it) == program(wrapper)),
-                Signal::TERM,
-                "TERM\n",
-            ),
-            (
-                those(&|it| it == wrapper || is_child(it)),
-                Signal::HUP,
-                "HUP\n",
-            ),
-            (all.clone(), Signal::USR1, "USR1\n"),
-        ] {
-            list.into_iter().for_each(|it| send_signal(it, sent));
+        let (mut holder, own, _) = reporting(&server, line);
+        for (sent, name) in [(Signal::TERM, "TERM\n"), (Signal::INT, "INT\n")] {
+            own.iter().rev().for_each(|it| send_signal(*it, sent));
             assert_eq!(holder.line(), name, "{line}");
+            // A slow sender reaches the helpers only after the command has handled the signal.
+            own[1..].iter().for_each(|it| send_signal(*it, sent));
+            signal(&holder.child, Signal::HUP);
+            assert_eq!(holder.line(), "HUP\n", "{line}");
         }
         signal(&holder.child, Signal::USR2);
         assert_eq!(holder.end_with(Some(7)).0, "", "{line}");
@@ -287,10 +270,59 @@ fn signal_to_any_list_of_processes_reaches_the_command_once() {
 }
 
 #[test]
-fn signal_to_the_guard_reaches_the_command() {
+fn signal_from_systemd_reaches_the_command_once_in_either_kill_mode() {
     let server = Server::started(&[]);
-    let script = "trap 'exit 7' TERM; ready; kill $PPID; for _ in $(seq 900); do sleep 0.05; done";
-    Holder::start(server.client(), "lock job", script).end_with(Some(7));
+    let path = server.place.data_dir.with_file_name("systemd");
+    symlink("/bin/sh", &path).unwrap();
+    let mut systemd = Command::new(path).stdin(Stdio::piped()).spawn().unwrap();
+    let orders = systemd.stdin.take().unwrap();
+    let kill = |name: &str, id: u32| writeln!(&orders, "kill -{name} {id}").unwrap();
+    let (mut holder, own, command) = reporting(&server, "lock job");
+    for is_mixed in [true, false, true] {
+        if !is_mixed {
+            kill("INT", command);
+            assert_eq!(holder.line(), "INT\n");
+            kill("INT", own[1]);
+        }
+        kill("INT", own[0]);
+        if is_mixed {
+            assert_eq!(holder.line(), "INT\n");
+        }
+        // Signals are handled in the order of their numbers, so this one can't overtake a second SIGINT.
+        kill("TERM", own[0]);
+        assert_eq!(holder.line(), "TERM\n");
+    }
+    kill("USR2", own[0]);
+    assert_eq!(holder.end_with(Some(7)).0, "");
+    drop(orders);
+    systemd.wait().unwrap();
+}
+
+#[test]
+fn ctrl_c_reaches_the_command_once() {
+    let server = Server::started(&[]);
+    // The wrapper is suspended until the command has handled the signal, so a second one couldn't merge with it.
+    let script = r#"read -r _ _ _ w _ < /proc/$PPID/stat; n=0; trap "kill -STOP $w; echo ready" USR1;
+        trap "n=\$((n + 1)); kill -USR2 $w; kill -CONT $w" INT; trap "echo got \$n.; exit" USR2;
+        kill -USR1 $w; for _ in $(seq 900); do sleep 0.05; done"#;
+    let line = format!("trap : INT; $Q lock job -- sh -c '{script}'; read line");
+    let mut terminal = Terminal::run(&server, &line);
+    terminal.expect("ready");
+    terminal.press("\x03");
+    terminal.expect("got ");
+    assert_eq!(terminal.expect("."), "1");
+}
+
+#[test]
+fn command_handles_a_signal_to_the_process_group_while_it_holds_the_lock() {
+    let server = Server::started(&[]);
+    let (mut holder, ..) = reporting(&server, "lock job");
+    holder.signal_group(Signal::TERM);
+    assert_eq!(holder.line(), "TERM\n");
+    assert!(is_held(&server, &holder.key));
+    signal(&holder.child, Signal::USR2);
+    let rest = holder.end_with(Some(7)).0;
+    assert!(["", "TERM\n"].contains(&rest.as_str()), "{rest}");
 }
 
 #[test]

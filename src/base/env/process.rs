@@ -129,6 +129,23 @@ pub fn relations(process: u32) -> Option<Relations> {
     has_own_proc().ok()?.then(|| read_relations(process))?
 }
 
+/// Whether `process` is the system's service manager, or a user's.
+pub fn is_systemd(process: u32) -> bool {
+    read_about(process, "comm").is_some_and(|it| it == b"systemd\n")
+}
+
+/// Whether `process` is in this process's cgroup. Returns false if `/proc` can't tell.
+pub fn shares_cgroup(process: u32) -> bool {
+    read_about(process, "cgroup")
+        .is_some_and(|it| Some(it) == read_about(std::process::id(), "cgroup"))
+}
+
+fn read_about(process: u32, file: &str) -> Option<Vec<u8>> {
+    has_own_proc()
+        .ok()?
+        .then(|| fs::read(format!("/proc/{process}/{file}")).ok())?
+}
+
 /// One end of a socket between a parent and its child.
 pub type ChildSocket = tokio::net::UnixStream;
 

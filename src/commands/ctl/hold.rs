@@ -8,7 +8,7 @@ use super::outcome::{Done, Failure, complain};
 use super::print::Answer;
 use super::session::Session;
 use super::signal::{Caught, Signals, end_by};
-use super::supervise;
+use super::supervise::{self, Relay};
 use super::terminal::own_name;
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -17,6 +17,7 @@ use quorate_client::{self as client, Place, Reason};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::Signal;
 use std::ffi::{OsStr, OsString};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 use std::time::Duration;
@@ -56,14 +57,16 @@ impl Claim<'_> {
         }
         let mut signals = Signals::listen()?;
         let mut lease = client::Session::begin(session.client().await?, self.ttl_seconds).await?;
-        let mut fatal = Caught::of(&FATAL).map_err(|error| Failure::error(error.to_string()))?;
+        let failed = |error: io::Error| Failure::error(error.to_string());
+        let mut fatal = Caught::of(&FATAL).map_err(failed)?;
+        let mut relay = Relay::start().map_err(failed)?;
         let (held, signal) = tokio::select! {
             biased;
             signal = fatal.next() => (Ok(None), Some(signal)),
             held = self.hold(session, &mut lease, &mut signals) => (held, None),
         };
         let ended = match held {
-            Ok(Some(place)) => self.run_command(&mut lease, &place).await,
+            Ok(Some(place)) => self.run_command(&mut lease, &place, &mut relay).await,
             held => held.map(drop),
         };
         // The lease will expire if it can't be revoked. Other causes than this one have been reported by now.
@@ -137,6 +140,7 @@ impl Claim<'_> {
         &self,
         lease: &mut client::Session<'_>,
         place: &Place<'_>,
+        relay: &mut Relay,
     ) -> Result<(), Failure> {
         let failed = |ended: Ended| Failure::new(ended.text, ended.code);
         let is_etcdctl = own_name() == "etcdctl";
@@ -145,9 +149,11 @@ impl Claim<'_> {
         let ttl = Duration::from_secs(self.ttl_seconds.unsigned_abs());
         let mut running = Box::pin(async {
             match stops {
-                true => supervise::guarded(self.command, &variables, ttl, lost.notified()).await,
+                true => {
+                    supervise::guarded(relay, self.command, &variables, ttl, lost.notified()).await
+                }
                 false if is_etcdctl => run_as_etcdctl(self.command, &variables).await,
-                false => supervise::with_signals(self.command, &variables).await,
+                false => supervise::with_signals(relay, self.command, &variables).await,
             }
         });
         let cause = tokio::select! {

@@ -1,7 +1,6 @@
 //! Handles signals, for commands that must clean up before they exit.
 
 use super::outcome::Failure;
-use futures_util::FutureExt;
 use quorate_base::env::process::{ignores_signal, send_signal};
 use rustix::process::Signal as Number;
 use std::future::poll_fn;
@@ -73,12 +72,6 @@ impl Caught {
             arrived.map_or(Poll::Pending, Poll::Ready)
         })
         .await
-    }
-
-    /// Whether this signal has arrived since it was last returned or taken.
-    pub(super) fn take(&mut self, wanted: Number) -> bool {
-        let found = self.0.iter_mut().find(|(number, _)| *number == wanted);
-        found.is_some_and(|(_, it)| it.recv().now_or_never().is_some())
     }
 }
 

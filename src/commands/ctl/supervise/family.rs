@@ -16,7 +16,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Family {
     pub(super) guard: u32,
     pub(super) command: u32,
-    /// The witness, and this process's other children. If the guard is killed, this process adopts the family, and must tell them apart.
+    /// This process's other children. If the guard is killed, this process adopts the family, and must tell them apart.
     pub(super) strangers: Vec<u32>,
     /// Whether to leave out the processes that have moved to a session of their own.
     pub(super) spares_daemons: bool,

@@ -6,16 +6,16 @@
 //! | from | messages, in order |
 //! |---|---|
 //! | `lock` | the TTL and the command; `null` as a heartbeat; `true` when the guard can leave |
-//! | the guard | `null` when it is ready; the process IDs of the command and the witness, or an error text; the command's wait status |
+//! | the guard | `null` when it is ready; the command's process ID, or an error text; the command's wait status |
 
+use super::arrivals::Arrivals;
 use super::family::{Family, STOP_GRACE};
 use super::helper::{self, Link};
 use super::launch;
-use super::witness::{PASSED_ON, Witness};
+use super::relay::pass_on_for_systemd;
 use crate::exec::Ended;
 use crate::outcome::complain;
-use crate::signal::Caught;
-use quorate_base::env::process::{adopt_orphans, children, send_signal};
+use quorate_base::env::process::{adopt_orphans, children};
 use rustix::process::{WaitOptions, setsid, wait};
 use serde_json::{Value, json};
 use std::cell::Cell;
@@ -59,14 +59,13 @@ impl Guard {
         adopt_orphans().unwrap_or_default();
         // The command isn't among the guard's arguments, so that `pkill -9 -f COMMAND` doesn't kill the guard.
         self.link.outgoing.send(json!([self.ttl, command])).await;
-        let (command, witness): (u32, Option<u32>) = match self.link.incoming.next().await {
+        let command: u32 = match self.link.incoming.next().await {
             Some(Value::String(error)) => return Err(Ended::error(error)),
             // If the guard is gone, `follow` reports that. It may have started the command by then.
             id => id
                 .and_then(|it| serde_json::from_value(it).ok())
                 .unwrap_or_default(),
         };
-        strangers.extend(witness);
         Ok(Family {
             guard,
             command,
@@ -117,11 +116,9 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
         mut incoming,
         mut outgoing,
     } = link;
-    let mut caught = Caught::of(&PASSED_ON)?;
+    let arrivals = Arrivals::start()?;
     let mut exits = signal(SignalKind::child())?;
     adopt_orphans().unwrap_or_default();
-    let mut witness = Witness::start().await;
-    let witness_id = witness.id();
     outgoing.send(Value::Null).await;
     let Some(order) = incoming.next().await else {
         return Ok(());
@@ -139,7 +136,7 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
     // Leave the process group, to survive a SIGKILL to it. Leave the session too: a parent in another group of the same
     // session would make the kernel obey Ctrl-Z even if there is no shell to resume the command.
     setsid().ok();
-    outgoing.send(json!([command, witness_id])).await;
+    outgoing.send(command).await;
     let is_running = Cell::new(true);
     let reap = async {
         loop {
@@ -163,12 +160,12 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
     let is_dismissed = tokio::select! {
         message = last_message => message.is_some(),
         never = reap => never,
-        never = pass_on(&mut caught, &mut witness, command, &is_running) => match never {},
+        never = pass_on_for_systemd(arrivals, command, &is_running) => match never {},
     };
     let family = Family {
         guard: std::process::id(),
         command,
-        strangers: Vec::from_iter(witness_id),
+        strangers: Vec::new(),
         spares_daemons: false,
     };
     if !is_dismissed && !family.ends_within(Duration::ZERO).await {
@@ -179,19 +176,4 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
         );
     }
     Ok(())
-}
-
-/// A signal comes from `lock`, or was sent to a list of processes, or both.
-async fn pass_on(
-    caught: &mut Caught,
-    witness: &mut Witness,
-    command: u32,
-    is_running: &Cell<bool>,
-) -> Infallible {
-    loop {
-        let signal = caught.next().await;
-        if witness.is_missed(signal, command, caught).await && is_running.get() {
-            send_signal(command, signal);
-        }
-    }
 }

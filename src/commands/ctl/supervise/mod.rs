@@ -1,8 +1,7 @@
 //! Runs the command of `lock` or `elect` so that it can't outlive the lock.
 //!
 //! ```text
-//! quorate lock ── lock-guard ─┬─ COMMAND ── …       only the guard leaves the caller's process group
-//!                             └─ sh                 the witness
+//! quorate lock ── lock-guard ── COMMAND ── …       only the guard leaves the caller's process group
 //! ```
 //!
 //! The command stays in the caller's process group, so the terminal treats it as if it ran on its own.
@@ -11,16 +10,18 @@
 //! |---|---|
 //! | [`guard`] | the command's parent, which stops it if this process dies or freezes |
 //! | [`launch`] | starts the command so that it dies with the guard |
-//! | [`relay`] [`witness`] | pass signals on, unless the witness shows that the command has already received them |
+//! | [`arrivals`] [`relay`] | catch signals, and pass them on unless the command has already received them |
 //! | [`family`] | finds and stops the command's processes |
 //! | [`helper`] | starts these processes, and talks to them |
 
+mod arrivals;
 mod family;
 mod guard;
 mod helper;
 mod launch;
 mod relay;
-mod witness;
+
+pub(super) use relay::Relay;
 
 use crate::exec::{self, Ended};
 use crate::invocation::runtime;
@@ -28,11 +29,9 @@ use crate::outcome::{Done, Failure, complain};
 use family::{Family, STOP_GRACE};
 use guard::Guard;
 use helper::Link;
-use relay::Relay;
 use std::ffi::OsString;
 use std::process::{ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
-use witness::Witness;
 
 /// How long the command's background processes get to exit by themselves, or to detach, after the command has ended.
 const LINGER: Duration = Duration::from_secs(1);
@@ -60,30 +59,29 @@ pub fn run_lock_helper(name: &str) -> ExitCode {
 
 /// Runs a command and passes signals on to it, but never stops it.
 pub(super) async fn with_signals(
+    relay: &mut Relay,
     command: &[OsString],
     variables: &[(&str, OsString)],
 ) -> Result<(), Ended> {
-    let mut relay = Relay::start()?;
-    let witness = Witness::start().await;
     relay.check_not_canceled()?;
     let mut child = exec::start(command, variables, Stdio::null())?;
     let id = child.id().unwrap_or_default();
     tokio::select! {
         biased;
         ended = exec::wait(&mut child) => ended,
-        never = relay.pass_on(id, Some(witness)) => match never {},
+        never = relay.pass_on(id, None) => match never {},
     }
 }
 
 /// Like [`with_signals`], but stops the command when `lost` completes or this process dies. Returns only when the
 /// processes that the command has started have ended too.
 pub(super) async fn guarded(
+    relay: &mut Relay,
     command: &[OsString],
     variables: &[(&str, OsString)],
     ttl: Duration,
     lost: impl Future<Output = ()>,
 ) -> Result<(), Ended> {
-    let mut relay = Relay::start()?;
     let mut guard = Guard::start(variables, ttl).await?;
     relay.check_not_canceled()?;
     let family = guard.run(command).await?;
@@ -93,7 +91,7 @@ pub(super) async fn guarded(
             biased;
             status = status => status,
             () = lost => None,
-            never = relay.pass_on(family.guard, None) => match never {},
+            never = relay.pass_on(family.command, Some(family.guard)) => match never {},
         };
         let Some(status) = status else {
             family.stop(STOP_GRACE).await;
