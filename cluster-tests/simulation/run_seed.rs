@@ -117,6 +117,7 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
     let mut recording = recording.context("the laboratory left nothing")??;
     recording.notes = notes::take();
     recording.about.auto_compaction_ms = compaction_s.map(|it| it * 1000);
+    recording.about.has_old_level = !world.setup().old_levels.is_empty();
     recording.about.latency_max = Some(world.setup().latency_us.1);
     let losses = world.fabric().first_losses().into_iter();
     recording.about.first_losses = losses

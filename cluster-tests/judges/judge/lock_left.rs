@@ -96,13 +96,14 @@ fn is_due(case: &Case<'_>, round: &Round<'_>, deletes: &[&Operation], now: u64) 
             .fold(ended.max(last_change), u64::max)
             + AFTER_FAULT
     {
-        // A member that stops forgets its calls.
+        // A member that stops forgets its calls, and the last release's feature levels have no record of them.
         let has_stopped = lives().any(|it| {
             matches!(it.life, Life::Down | Life::PowerCut | Life::Gone)
                 && it.at >= began
                 && is_called(it.node)
         });
-        return !has_stopped && !faults().any(|it| can_restart_a_member(&it.fault));
+        let may_have_stopped = has_stopped || faults().any(|it| can_restart_a_member(&it.fault));
+        return !(may_have_stopped && recording.about.has_old_level);
     }
     // Before that, a key is due only if its members have committed enough writes, and nothing could have lost theirs.
     let has_kept_pace = |node| {
@@ -193,10 +194,15 @@ mod tests {
     }
 
     #[test]
-    fn only_the_death_of_its_own_member_excuses_a_key_for_good() {
-        for (node, after, expected) in [(1, 2 * AFTER_FAULT, 0), (2, 0, 0), (2, 2 * AFTER_FAULT, 1)]
-        {
+    fn only_the_death_of_its_own_member_at_an_old_level_excuses_a_key_for_good() {
+        for (node, has_old_level, after, expected) in [
+            (1, true, 2 * AFTER_FAULT, 0),
+            (1, false, 2 * AFTER_FAULT, 1),
+            (2, true, 0, 0),
+            (2, true, 2 * AFTER_FAULT, 1),
+        ] {
             let mut recording = read_after(LEAVING_STEPS, after, false);
+            recording.about.has_old_level = has_old_level;
             let (at, life) = (2000, Life::Down);
             recording.lives.push(LifeChange { at, node, life });
             assert_eq!(verdict(&recording).1, expected, "{node} {after}");

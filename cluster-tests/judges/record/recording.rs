@@ -86,6 +86,9 @@ pub struct About {
     /// The longest that a healthy simulated link takes one way, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_max: Option<u64>,
+    /// Some members started at one of the last release's feature levels.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_old_level: bool,
     /// The members compact by themselves, and retain this much history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_compaction_ms: Option<u64>,
