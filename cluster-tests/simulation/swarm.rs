@@ -8,7 +8,7 @@
 //! |---|---|
 //! | members | 3 (70%), 5 (25%) or 7 |
 //! | replicas | one to three in one run in five, unless the faults are given; such a run often destroys machines, and has longer faults |
-//! | removals | in one of three runs with replicas, unless the faults are given, a replica is removed after 2 to 7 s of silence, and has to join again |
+//! | removals | with `long-absence`, and in one of three other runs with replicas unless the faults are given, a replica is removed after 2 to 7 s of silence, and has to join again |
 //! | faults | about three from the catalogue; one run in three adds combinations, and every other one has traps at marks |
 //! | pace | usually each fault follows the recovery from the last; one run in ten lingers after its faults |
 //! | workloads | two to four, at 20 to 100 operations a second; about one run in four has `users`, which enables auth |
@@ -34,7 +34,8 @@ use anyhow::Result;
 use lab_judges::schedule::fault::Fault;
 use lab_judges::schedule::generate::{Pace, ScheduleSpec};
 use lab_judges::schedule::nemesis::{
-    self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, EVERY_STATE, Nemesis, OVER_QUOTA, RUNNING_SNAPSHOT,
+    self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, EVERY_STATE, LONG_ABSENCE, Nemesis, OVER_QUOTA,
+    RUNNING_SNAPSHOT,
 };
 use lab_judges::schedule::traps;
 use lab_judges::schedule::{Replicas, Schedule};
@@ -55,8 +56,9 @@ const IMPOSSIBLE: &str = "duplicate";
 const AMIDST_SNAPSHOTS: &str = "snapshot-";
 
 /// The faults that a run with replicas adds, each in one of this many runs.
-const REPLICA_FAULTS: [(u32, &str); 5] = [
+const REPLICA_FAULTS: [(u32, &str); 6] = [
     (3, "destroy-machine"),
+    (4, LONG_ABSENCE),
     (6, "destroy-three-machines"),
     (6, "rolling-restart"),
     (8, "kill-amid-pauses"),
@@ -136,7 +138,9 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     // A run whose workloads were given explicitly is meant to test those, so it gets no quota client.
     setup.has_quota_client = wishes.workloads.is_empty() && streams.has(3, "quotas");
     setup.flags = flags(streams, &nemeses, &workloads);
-    if wishes.nemeses.is_empty()
+    if nemeses.iter().any(|it| it == LONG_ABSENCE) {
+        setup.flags.push("--remove-after=2s".to_owned());
+    } else if wishes.nemeses.is_empty()
         && let Some(mut random) = replicas.and(streams.one_in(3, "remove-after"))
     {
         let seconds = random.random_range(2..8);

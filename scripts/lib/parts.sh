@@ -98,6 +98,8 @@ part_upgrade() {
 part seeds ci shared "simulates a few clusters with faults, and a few that are lost and restored"
 part_seeds() {
     "$LAB" sim --seeds 0..4 --time 5s --nodes 3 --rate 50
+    "$LAB" sim --seeds 0..1 --time 1s --nodes 3 --rate 20 --nemesis long-absence |
+        awk '{ print } /removed-replica-rejoined 1/ { is_reached = 1 } END { exit !is_reached }'
     "$LAB" sim --seeds 4..7 --life-story
     "$LAB" sim --seeds 0..2 --accidents
     "$TARGET/debug/quorate-sim" distance --round-trip-ms 80 --seconds 3

@@ -540,7 +540,16 @@ pub const WITH_REPLICAS: &[Nemesis] = &[
         }),
         33_000..40_000,
     ),
+    // Long enough for a simulated voter to lose its vote, and then to be removed.
+    lasting(
+        nemesis(LONG_ABSENCE, SERVES, |random| {
+            drop_or_reset(Shape::IsolateFollower, random)
+        }),
+        11_000..14_000,
+    ),
 ];
+
+pub const LONG_ABSENCE: &str = "long-absence";
 
 const SILENCE: &str = "silence-";
 const SLOW_LINKS: &str = "slow-links";

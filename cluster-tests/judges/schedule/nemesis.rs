@@ -1,6 +1,6 @@
 //! Looks up nemeses by name and by cluster size.
 
-pub use super::catalogue::{CATALOGUE, FOR_PROGRAMS, WITH_REPLICAS};
+pub use super::catalogue::{CATALOGUE, FOR_PROGRAMS, LONG_ABSENCE, WITH_REPLICAS};
 pub use super::kind::{
     AT_MARKS, DAMAGE, DIVERGE, EVERY_STATE, Expectation, Nemesis, OVER_QUOTA, REPAIRS,
     RUNNING_SNAPSHOT, StepPattern,
