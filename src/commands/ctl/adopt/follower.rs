@@ -12,13 +12,13 @@ use super::leases::Leases;
 use super::side::Side;
 use super::writer;
 use crate::outcome::Failure;
-use crate::session::retry::PAUSE;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use prost::Message;
+use quorate_base::env::clock::SystemRandomness;
 use quorate_base::types::Revision;
-use quorate_client::{Client, ClientError, Reason, Watch};
+use quorate_client::{Backoff, Client, ClientError, Reason, Watch};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::etcdserverpb::{
@@ -44,6 +44,7 @@ pub(super) struct Follower<'c> {
     watch: Watch<'c>,
     revision: Revision,
     window: usize,
+    backoff: Backoff,
 }
 
 /// All changes of a revision, in order.
@@ -58,6 +59,7 @@ impl<'c> Follower<'c> {
             watch: Self::watch(old, revision),
             revision,
             window: 1,
+            backoff: Backoff::default(),
         }
     }
 
@@ -102,7 +104,7 @@ impl<'c> Follower<'c> {
             // The error can pass, so open a new watch.
             Some(Err(_)) | None => {
                 self.watch = Self::watch(self.old, self.revision);
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(self.backoff.next(&SystemRandomness)).await;
                 return Ok(Vec::new());
             }
         };
