@@ -368,6 +368,18 @@ fn commands_and_log_name_a_key_without_a_lease() {
     }
 }
 
+#[tokio::test]
+async fn lock_of_the_rust_clients_manual_can_be_taken_twice_in_a_row() {
+    let cluster = Cluster::started(1);
+    cluster.put(0, "before", "1").await;
+    for run in 1..=2 {
+        let lock = cluster.client(0).lock("jobs", LONG_TTL).await.unwrap();
+        let runs = lock.transact(async |t| t.add("runs", 1).await).await;
+        assert_eq!(runs.unwrap(), run);
+        lock.release().await.unwrap();
+    }
+}
+
 const LONG_TTL: Duration = Duration::from_secs(600);
 
 async fn wait_for_keys(client: &Client, name: &str, keys: i64) {

@@ -3,7 +3,9 @@
 use crate::harness::authority::Authority;
 use crate::harness::eventually;
 use crate::harness::process::{BINARY, Place, Server, cached, command, etcd, serve, signal};
-use quorate::client::{Client, ClientError, Feed, KeepAlive, Mirror, Op, Options, Watch};
+use quorate::client::{
+    Client, ClientError, Feed, KeepAlive, Mirror, Op, Options, Place as Queued, Session, Watch,
+};
 use quorate::config::CertificateFiles;
 use quorate::proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, WatchCreateRequest};
 use rustix::process::Signal;
@@ -38,6 +40,7 @@ use Then::{Ends, Follows, Says, Stays};
 const REPLACED: Then = Ends("history was replaced");
 const REJECTED: Then = Ends("handshake was rejected");
 const EXPIRED: Then = Ends("expired");
+const STOPPED: Then = Ends("the command was stopped");
 
 /// Each subject, with what it does after a disruption, after a restore, and after its certificate was revoked.
 const TABLE: &[(&str, [Then; 3])] = &[
@@ -54,7 +57,12 @@ const TABLE: &[(&str, [Then; 3])] = &[
     ("lock()", [Stays, Ends("lost"), Ends("lost")]),
     ("lock(), waiting", [Stays, Ends("won"), REJECTED]),
     ("campaign()", [Stays, Ends("lost"), Ends("lost")]),
+    ("Session", [Stays, Ends("lost"), Ends("lost")]),
     ("watch data/k", [Follows, REPLACED, REJECTED]),
+    (
+        "watch data/k -- printenv ETCD_WATCH_VALUE",
+        [Follows, REPLACED, REJECTED],
+    ),
     ("elect -l chair", [Follows, Follows, REJECTED]),
     (
         "make-mirror --prefix data/ COPY",
@@ -65,6 +73,8 @@ const TABLE: &[(&str, [Then; 3])] = &[
     ("lock --ttl 60 own", [Stays, Ends("Error"), Ends("Error")]),
     ("lock --ttl 60 taken", [Stays, Ends("Error"), Ends("Error")]),
     ("elect seat me", [Stays, Ends("Error"), Ends("Error")]),
+    ("lock --ttl 60 job -- sleep 3600", [Stays, STOPPED, STOPPED]),
+    ("elect post me -- sleep 3600", [Stays, STOPPED, STOPPED]),
 ];
 
 /// Three members that require client certificates.
@@ -311,6 +321,16 @@ async fn run_stream(
             client.campaign("throne", "me", TTL).await?.lost().await;
             log.add("lost");
         }
+        "Session" => {
+            let mut session = Session::begin(client, 60).await?;
+            let mut place = Queued::join(&session, b"place", "".into()).await?;
+            place.wait_turn().await?;
+            tokio::select! {
+                () = session.expired() => {}
+                () = place.lost() => {}
+            }
+            log.add("lost");
+        }
         _ => unreachable!("{name}"),
     }
     Ok(())
@@ -339,7 +359,9 @@ impl Trial {
     async fn start_subjects(&mut self) {
         self.subjects.clear();
         let revision = self.write().await.1;
-        for name in ["mine/", "own/", "seat/", "taken/", "throne/"] {
+        for name in [
+            "job/", "mine/", "own/", "place/", "post/", "seat/", "taken/", "throne/",
+        ] {
             self.admin.delete_prefix(name).await.unwrap();
         }
         let holder = self
@@ -379,8 +401,8 @@ impl Trial {
             let is_started = rows.all(|((name, then), it)| {
                 *name == "shell" || !matches!(then[0], Follows) || it.log.text().contains("value-")
             });
-            // The two keys above, `taken/holder`, and six contenders.
-            (is_started && keys.len() == 9).then_some(())
+            // The two keys above, `taken/holder`, and nine contenders.
+            (is_started && keys.len() == 12).then_some(())
         })
         .await;
     }
