@@ -51,6 +51,11 @@ impl Backoff {
         }
     }
 
+    /// The pauses of a caller that keeps losing a race against other clients.
+    pub(super) fn of_conflicts() -> Self {
+        Self::between(SHORTEST, LONGEST)
+    }
+
     /// The pause after an attempt that has just failed. Jitter shortens it by up to half.
     pub fn next(&mut self, randomness: &dyn Randomness) -> Duration {
         let now = Instant::now();

@@ -22,11 +22,12 @@ use quorate_proto::{adoption, quorate};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Response};
 
-/// Defines a function that creates a service's gRPC client, and a method of [`Client`] for each of its calls.
+/// Defines a function that creates a service's gRPC client, and a method of [`Client`] for each of its calls. A call that is
+/// marked `in prefix` has keys that a view translates.
 macro_rules! calls {
     (
         $service:ident: $grpc:ident in $package:ident;
-        $($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident, $repeat:ident;)*
+        $($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident, $repeat:ident $(in $view:ident)?;)*
     ) => {
         pub(super) fn $service(channel: Channel) -> $grpc<Channel> {
             $grpc::new(channel).max_decoding_message_size(usize::MAX)
@@ -35,11 +36,13 @@ macro_rules! calls {
         impl Client {$(
             $(#[$doc])*
             pub async fn $name(&self, request: $package::$request) -> Result<$package::$response, ClientError> {
+                $(let request = self.$view.enter(request);)?
                 self.check_size(&request)?;
                 self.call(Repeat::$repeat, request, |channel, request| async move {
                     $service(channel).max_decoding_message_size(self.response_bytes_max).$name(request).await
                 })
                 .await
+                $(.map(|response| self.$view.leave(response)))?
             }
         )*}
     };
@@ -47,10 +50,10 @@ macro_rules! calls {
 
 calls! {
     kv: KvClient in etcdserverpb;
-    range(RangeRequest) -> RangeResponse, WhileUnavailable;
-    put(PutRequest) -> PutResponse, UnlessSent;
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse, UnlessSent;
-    txn(TxnRequest) -> TxnResponse, UnlessSent;
+    range(RangeRequest) -> RangeResponse, WhileUnavailable in prefix;
+    put(PutRequest) -> PutResponse, UnlessSent in prefix;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse, UnlessSent in prefix;
+    txn(TxnRequest) -> TxnResponse, UnlessSent in prefix;
     compact(CompactionRequest) -> CompactionResponse, UnlessSent;
 }
 
@@ -58,7 +61,7 @@ calls! {
     lease: LeaseClient in etcdserverpb;
     lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, WhileUnavailable;
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, WhileUnavailable;
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, WhileUnavailable;
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, WhileUnavailable in prefix;
 }
 
 calls! {
@@ -162,6 +165,7 @@ impl Client {
     /// Like [`Self::range`], but streamed, so the member doesn't hold the whole response in memory. Like a write, it is
     /// retried only if it was never sent or executed.
     pub async fn range_stream(&self, request: RangeRequest) -> Result<RangeResponse, ClientError> {
+        let request = self.prefix.enter(request);
         self.check_size(&request)?;
         self.call(Repeat::UnlessSent, request, |channel, request| async move {
             let mut messages = kv(channel)
@@ -177,7 +181,7 @@ impl Client {
                 // All fields other than `kvs` come from the last message.
                 whole = RangeResponse { kvs, ..part };
             }
-            Ok(Response::new(whole))
+            Ok(Response::new(self.prefix.leave(whole)))
         })
         .await
     }

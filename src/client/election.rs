@@ -2,7 +2,7 @@
 
 use super::error::{ClientError, WriteError};
 use super::feed::Feed;
-use super::fields::copy;
+use super::fields::{copy, span};
 use super::lock::Lock;
 use super::queue_key::by_age;
 use super::retry::Client;
@@ -38,7 +38,9 @@ impl Client {
     pub fn watch_leader(&self, name: impl AsRef<[u8]>) -> Feed<Option<KeyValue>> {
         let (client, prefix) = (self.clone(), queue(name));
         Feed::new(async move |out| {
-            let mut contenders = client.start_mirror(prefix, false).await?;
+            let mut contenders = client
+                .start_mirror(span(prefix), false, Box::new(|_, _| ()))
+                .await?;
             let (mut now, mut told) = (contenders.current()?, None);
             loop {
                 let leader = now.iter().min_by_key(|it| it.create_revision).cloned();

@@ -1,6 +1,6 @@
 //! Why a call failed, and whether it is worth trying again.
 
-use super::reason::Reason;
+use super::reason::{ErrorKind, INVALID_VALUE, LOST, Reason};
 use quorate_proto::etcdserverpb::WatchResponse;
 use std::fmt;
 use tonic::{Code, Status};
@@ -36,6 +36,31 @@ impl fmt::Debug for ClientError {
 }
 
 impl ClientError {
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Status(status) if !is_from_member(status) => ErrorKind::Unavailable,
+            Self::Status(status) => ErrorKind::of(status.code(), status.message()),
+            Self::Canceled(text) => ErrorKind::of(Code::Unknown, text),
+            Self::TimedOut => ErrorKind::TimedOut,
+        }
+    }
+
+    pub(super) fn is_temporary(&self) -> bool {
+        matches!(self.kind(), ErrorKind::Unavailable | ErrorKind::TimedOut)
+    }
+
+    pub(super) fn invalid_value(key: &str, why: impl fmt::Display) -> Self {
+        Status::invalid_argument(format!("{INVALID_VALUE} {key}: {why}")).into()
+    }
+
+    pub(super) fn lost(key: &str) -> Self {
+        Status::aborted(format!("{LOST} {key}")).into()
+    }
+
+    pub(super) fn stopped() -> Self {
+        Status::cancelled("the client's task has stopped, because its runtime was shut down").into()
+    }
+
     /// The endpoint that returned the error, if any.
     pub fn endpoint(&self) -> Option<&str> {
         match self {
@@ -100,6 +125,10 @@ pub enum WriteError {
 }
 
 impl WriteError {
+    pub fn kind(&self) -> ErrorKind {
+        self.cause().kind()
+    }
+
     pub fn cause(&self) -> &ClientError {
         let (Self::NotApplied(cause) | Self::Unknown(cause)) = self;
         cause

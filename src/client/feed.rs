@@ -157,6 +157,22 @@ impl Client {
         self.changes_after_read(span, &header)
     }
 
+    /// Waits for a change after the read that returned `read`, or for the loss of that history.
+    pub(super) async fn await_change(
+        &self,
+        span: (Bytes, Bytes),
+        read: &ResponseHeader,
+    ) -> Result<(), ClientError> {
+        let mut changes = Box::new(Changes::new(self, span, read));
+        loop {
+            match changes.next().await {
+                Ok((batch, _)) if batch.is_empty() => {}
+                Err(error) if !error.is_compacted() => return Err(error),
+                _ => return Ok(()),
+            }
+        }
+    }
+
     fn changes_after_read(&self, span: (Bytes, Bytes), read: &ResponseHeader) -> Feed<Change> {
         let mut changes = Changes::new(self, span, read);
         Feed::new(async move |out| {

@@ -3,25 +3,47 @@
 use super::channel::Channel;
 use super::error::{ClientError, WriteError};
 use super::fields::{copy, revision_of, span};
+use super::prefix::Prefix;
 use super::retry::{Client, Repeat};
 use super::transaction::{Check, Is, Op};
 use bytes::Bytes;
-use quorate_base::types::Revision;
+use quorate_base::types::{LeaseId, Revision};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use quorate_proto::mvccpb::KeyValue;
 use tonic::Status;
 
 impl Client {
+    /// A view of the keys under `prefix`. It is a client that adds the prefix to every key that it sends, and removes it
+    /// from every key that it returns. Views share their client's connections, and can be nested.
+    ///
+    /// Calls that manage the cluster, such as those for permissions, quotas and compactions, ignore the prefix.
+    #[must_use]
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Self {
+        let mut view = self.clone();
+        view.prefix = Prefix(self.prefix.join(prefix));
+        view
+    }
+
     /// Puts a key, and returns the write's revision. [`Self::put`] takes a whole request instead.
     pub async fn set(
         &self,
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<Revision, WriteError> {
+        self.set_leased(key, value, 0).await
+    }
+
+    pub(super) async fn set_leased(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: LeaseId,
+    ) -> Result<Revision, WriteError> {
         let request = PutRequest {
             key: copy(key),
             value: copy(value),
+            lease,
             ..PutRequest::default()
         };
         let send = async |mut kv: KvClient<Channel>, request| kv.put(request).await;
@@ -59,7 +81,7 @@ impl Client {
         self.delete_span(span(prefix)).await
     }
 
-    /// Deletes every key in the cluster, and returns their number.
+    /// Deletes every key in the cluster, or in the view, and returns their number.
     pub async fn delete_all(&self) -> Result<i64, WriteError> {
         self.delete_span(span("")).await
     }

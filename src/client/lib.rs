@@ -9,6 +9,9 @@
 //! | [`members`] | following the member list |
 //! | [`keys`] [`transaction`] [`update`] | calls in one line; the builder; a read-modify-write |
 //! | [`feed`] [`mirror`] | lists and changes as streams; a local copy of a prefix |
+//! | [`json`] [`watched`] | values in JSON; a configuration |
+//! | [`transact`] [`jobs`] | transactions as functions, and counters; a queue of jobs |
+//! | [`renewal`] [`registration`] | a lease that renews itself; a key that comes back |
 //! | [`lock`] [`election`] | locks and elections that renew themselves |
 //!
 //! | file | below them |
@@ -17,6 +20,8 @@
 //! | [`admission`] [`tap`] [`backoff`] | whether TLS has rejected a connection; what its stream reports; the pauses between attempts |
 //! | [`retry`] [`calls`] [`outcome`] | the client and its retry rules; the table of unary calls; whether a write was applied |
 //! | [`error`] [`reason`] [`fields`] | why a call failed; the fields of messages |
+//! | [`prefix`] | how a view translates keys |
+//! | [`once`] [`receipt`] [`turns`] | resolving an unknown outcome; the keys for that; taking turns on a key |
 //! | [`credentials`] [`login`] | who is calling; how the client gets and replaces a token |
 //! | [`watch`] [`lease`] [`snapshot`] | the streams |
 //! | [`session`] [`place`] [`queue_key`] [`seats`] | the queue of a lock, built on keys alone so that it works with any etcd |
@@ -37,6 +42,8 @@ mod endpoint;
 mod error;
 mod feed;
 mod fields;
+mod jobs;
+mod json;
 mod keys;
 mod lease;
 mod link;
@@ -44,21 +51,29 @@ mod lock;
 mod login;
 mod members;
 mod mirror;
+mod once;
 mod options;
 mod origin;
 mod outcome;
 mod place;
 mod position;
+mod prefix;
 mod queue_key;
 mod reason;
+mod receipt;
+mod registration;
+mod renewal;
 mod retry;
 mod seats;
 mod session;
 mod snapshot;
 mod tap;
+mod transact;
 mod transaction;
+mod turns;
 mod update;
 mod watch;
+mod watched;
 
 pub use quorate_base::{env, tls, types};
 pub use quorate_proto as proto;
@@ -72,6 +87,7 @@ pub use election::Leader;
 pub use endpoint::{address, with_scheme};
 pub use error::{ClientError, WriteError};
 pub use feed::{Change, Feed};
+pub use jobs::{Backlog, FailedJob, Job, Queue};
 pub use lease::KeepAlive;
 pub use lock::Lock;
 pub use mirror::{Mirror, Snapshot};
@@ -84,16 +100,21 @@ pub use quorate_base::lock_claim::Obstacle;
 pub use quorate_base::types::NOT_SERVING;
 pub use quorate_base::types::prefix_end;
 pub use quorate_proto::mvccpb::KeyValue;
+pub use reason::ErrorKind;
 #[doc(hidden)]
 pub use reason::{BEHIND, OVER_QUOTA, Reason};
+pub use registration::Registration;
+pub use renewal::Lease;
 pub use retry::Client;
 pub use session::Session;
 #[doc(hidden)]
 pub use snapshot::STALE_BACKUP;
 #[doc(hidden)]
 pub use tap::{Observer, Tap};
+pub use transact::Tx;
 pub use transaction::{Check, Committed, Is, Op, Transaction};
 pub use watch::Watch;
+pub use watched::Watched;
 
 #[cfg(test)]
 mod tests;

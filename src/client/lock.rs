@@ -1,34 +1,30 @@
 //! A lock that renews itself. A background task owns the [`Session`] and the [`Place`], so it can end the lease when
 //! the caller drops the lock or stops waiting for it.
 
-use super::error::ClientError;
+use super::error::{ClientError, WriteError};
 use super::fields::copy;
 use super::place::{OnObstacle, Place};
-use super::reason::Reason;
+use super::queue_key::QueueKey;
+use super::reason::ErrorKind;
+use super::renewal::Lease;
 use super::retry::Client;
 use super::seats::Seats;
-use super::session::Session;
-use super::transaction::{Check, Is, Transaction};
+use super::session::{Session, seconds};
+use super::transact::{Fence, Tx};
+use super::transaction::Transaction;
+use super::turns::Turn;
 use bytes::Bytes;
+use quorate_base::lock_claim::Obstacle;
 use quorate_base::types::{LeaseId, Revision};
-use std::pin::pin;
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
-use tokio::time::Instant;
+use tokio::sync::oneshot;
 use tonic::Status;
-
-type Released = Result<(), ClientError>;
 
 /// A lock that is held. If you drop it, it is released in the background, as long as the runtime lives.
 #[must_use = "the lock is released when it is dropped"]
 pub struct Lock {
-    client: Client,
-    key: Bytes,
-    token: Revision,
-    lease: LeaseId,
-    /// The earliest time at which the lease can expire. The channel closes once the lock is lost.
-    safe_until: watch::Receiver<Instant>,
-    release: oneshot::Sender<oneshot::Sender<Released>>,
+    lease: Lease,
+    fence: Fence,
 }
 
 impl Client {
@@ -41,69 +37,121 @@ impl Client {
         self.win(copy(name), Bytes::new(), ttl).await
     }
 
+    /// Like [`Self::lock`], but returns `None` if another client holds the lock or waits for it, and fails during an outage.
+    /// Cancel safe.
+    pub async fn try_lock(
+        &self,
+        name: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<Lock>, ClientError> {
+        let name = copy(name);
+        // Look before joining, so that polling a held lock writes nothing.
+        let queue = Box::pin(QueueKey::new(self, &name, 0).look(0)).await?;
+        match (queue.obstacle, queue.ahead) {
+            (Some(obstacle), _) => return Err(blocked(&obstacle)),
+            (None, Some(_)) => return Ok(None),
+            (None, None) => {}
+        }
+        let (client, (won, outcome)) = (self.clone(), oneshot::channel());
+        tokio::spawn(Box::pin(async move {
+            let session = match Session::begin(&client, seconds(ttl)).await {
+                Ok(session) => session,
+                Err(error) => return drop(won.send(Err(error))),
+            };
+            match Place::enter(&session.seats, &name, Bytes::new()).await {
+                Ok(place) if !place.must_wait() => {
+                    hold(session, place, |lock| drop(won.send(Ok(Some(lock))))).await;
+                }
+                // Leave the queue first, so that the caller's next try doesn't find this key in its way.
+                entered => {
+                    let entered = entered.map(|_| None);
+                    drop(session.end().await);
+                    drop(won.send(entered));
+                }
+            }
+        }));
+        outcome.await.map_err(|_| ClientError::stopped())?
+    }
+
     pub(super) async fn win(
         &self,
         name: Bytes,
         value: Bytes,
         ttl: Duration,
     ) -> Result<Lock, ClientError> {
-        let seconds = ttl.as_millis().div_ceil(1000).max(1);
         let contender = Contender {
             client: self.clone(),
             name,
             value,
-            ttl_seconds: i64::try_from(seconds).unwrap_or(i64::MAX),
+            ttl_seconds: seconds(ttl),
         };
         let (won, outcome) = oneshot::channel();
         tokio::spawn(Box::pin(contender.run(won)));
-        outcome.await.map_err(|_| stopped())?
+        outcome.await.map_err(|_| ClientError::stopped())?
     }
 }
 
 impl Lock {
     /// The fencing token, which is greater than that of every earlier holder. Let other systems reject lower ones.
     pub fn token(&self) -> Revision {
-        self.token
+        self.fence.token
     }
 
     /// The holder's key in the lock's queue.
     pub fn key(&self) -> &Bytes {
-        &self.key
+        &self.fence.key
     }
 
     /// Keys that are attached to this lease are deleted when the lock ends.
     pub fn lease(&self) -> LeaseId {
-        self.lease
+        self.lease.id()
     }
 
     /// A transaction that succeeds only while the lock is held. That is safe even if this program was paused, and hasn't noticed a loss.
     pub fn transaction(&self) -> Transaction<'_> {
-        let is_held = Check::create_revision(&self.key, Is::Equal, self.token);
-        self.client.transaction().when(is_held)
+        self.lease.client.transaction().when(self.fence.check())
+    }
+
+    /// Like [`Client::transact`], but it commits only while the lock is held. Otherwise it fails with [`ErrorKind::Lost`].
+    pub async fn transact<T>(
+        &self,
+        work: impl AsyncFnOnce(Tx) -> Result<T, ClientError> + Clone,
+    ) -> Result<T, WriteError> {
+        let (client, fence) = (&self.lease.client, Some(&self.fence));
+        client.run_attempts(fence, Turn::default(), work).await
     }
 
     /// Returns when the lock's key is gone, or its lease could have expired. So unless somebody deletes the key or revokes the lease,
     /// it returns before another program can get the lock. Cancel safe.
     pub async fn lost(&self) {
-        let mut safe_until = self.safe_until.clone();
-        while safe_until.changed().await.is_ok() {}
+        self.lease.lost().await;
     }
 
     /// Whether the lock's key is known to be gone, or its lease could have expired. [`Self::lost`] waits for the same condition.
     pub fn is_lost(&self) -> bool {
-        self.safe_until.has_changed().is_err() || *self.safe_until.borrow() <= Instant::now()
+        self.lease.is_lost()
     }
 
     /// Releases the lock, and waits for the confirmation. After an error, the lock is free once its lease has expired.
     pub async fn release(self) -> Result<(), ClientError> {
-        let (confirm, released) = oneshot::channel();
-        self.release.send(confirm).map_err(|_| stopped())?;
-        released.await.map_err(|_| stopped())?
+        self.lease.revoke().await
     }
 }
 
-fn stopped() -> ClientError {
-    Status::cancelled("the lock's task has stopped, because its runtime was shut down").into()
+/// Hands the lock to the caller, and renews it until it is released. If the caller has just stopped waiting, `deliver` drops
+/// the lock, which releases it.
+async fn hold(session: Session<'static>, place: Place<'static>, deliver: impl FnOnce(Lock)) {
+    let fence = Fence {
+        key: place.key.clone(),
+        token: place.create_revision,
+    };
+    let (lease, renewal) = Lease::of(session, Box::pin(place.lost()));
+    deliver(Lock { lease, fence });
+    Box::pin(renewal).await;
+}
+
+fn blocked(obstacle: &Obstacle) -> ClientError {
+    Status::failed_precondition(obstacle.to_string()).into()
 }
 
 struct Contender {
@@ -133,7 +181,9 @@ impl Contender {
                 place = self.queue(&seats) => place,
             };
             match queued {
-                Some(Ok(place)) => return self.hold(session, place, won).await,
+                Some(Ok(place)) => {
+                    return hold(session, place, |lock| drop(won.send(Ok(lock)))).await;
+                }
                 Some(Err(error)) => {
                     drop(won.send(Err(error)));
                     return drop(session.end().await);
@@ -156,64 +206,12 @@ impl Contender {
                     .map(|it| it.map(|()| place))
             };
             match queued.await {
-                Err(error) if is_gone(&error) => return None,
+                Err(error) if error.kind() == ErrorKind::Lost => return None,
                 Err(error) if error.is_passing() => self.client.pause().await,
                 Err(error) => return Some(Err(error)),
-                Ok(Err(obstacle)) => {
-                    return Some(Err(Status::failed_precondition(obstacle.to_string()).into()));
-                }
+                Ok(Err(obstacle)) => return Some(Err(blocked(&obstacle))),
                 Ok(Ok(place)) => return Some(Ok(place)),
             }
         }
     }
-
-    async fn hold(
-        &self,
-        mut session: Session<'static>,
-        place: Place<'static>,
-        won: oneshot::Sender<Result<Lock, ClientError>>,
-    ) {
-        let (renewed, safe_until) = watch::channel(session.keep_alive.deadline);
-        let (release, mut released) = oneshot::channel();
-        // If the caller has just stopped waiting, the send fails and drops the lock, which releases it.
-        drop(won.send(Ok(Lock {
-            client: self.client.clone(),
-            key: place.key.clone(),
-            token: place.create_revision,
-            lease: session.lease,
-            safe_until,
-            release,
-        })));
-        let renew = async {
-            let mut deleted = pin!(place.lost());
-            while tokio::select! {
-                renewal = session.keep_alive.next() => renewal.is_some(),
-                () = &mut deleted => false,
-            } {
-                renewed.send_replace(session.keep_alive.deadline);
-            }
-            drop(renewed);
-        };
-        // Even if renewal fails, revoke the lease only after the release, because the holder may still be stopping its
-        // work.
-        let confirm = tokio::select! {
-            biased;
-            confirm = &mut released => confirm,
-            () = renew => released.await,
-        };
-        let ended = match session.end().await {
-            Err(error) if is_gone(&error) => Ok(()),
-            ended => ended,
-        };
-        if let Ok(confirm) = confirm {
-            drop(confirm.send(ended));
-        }
-    }
-}
-
-fn is_gone(error: &ClientError) -> bool {
-    matches!(
-        error.reason(),
-        Reason::SessionExpired | Reason::LeaseNotFound
-    )
 }

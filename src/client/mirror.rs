@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tonic::Status;
 
 /// The range of the pauses before a mirror lists its prefix again after an error.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
@@ -83,6 +82,10 @@ pub struct Mirror {
     confirmed: Arc<Mutex<Instant>>,
 }
 
+/// Sees a mirror's snapshot after each change and each list, before the mirror's users do. It also gets the time at which the
+/// previous snapshot was last known to be current.
+pub(super) type Observe = Box<dyn Fn(&Snapshot, Instant) + Send + Sync>;
+
 /// The task behind a [`Mirror`].
 struct Follower {
     client: Client,
@@ -90,22 +93,26 @@ struct Follower {
     latest: watch::Sender<Result<Snapshot, ClientError>>,
     /// Whether the mirror's user can ask for its age.
     tracks_age: bool,
+    observe: Observe,
     confirmed: Arc<Mutex<Instant>>,
 }
 
 impl Client {
     /// Returns once the prefix has been read.
     pub async fn mirror(&self, prefix: impl AsRef<[u8]>) -> Result<Mirror, ClientError> {
-        self.start_mirror(prefix, true).await
+        self.start_mirror(span(prefix), true, Box::new(|_, _| ()))
+            .await
     }
 
     pub(super) async fn start_mirror(
         &self,
-        prefix: impl AsRef<[u8]>,
+        span: (Bytes, Bytes),
         tracks_age: bool,
+        observe: Observe,
     ) -> Result<Mirror, ClientError> {
-        let (client, span) = (self.clone(), span(prefix));
+        let client = self.clone();
         let first = Box::pin(load(&client, &span)).await?;
+        observe(&first.snapshot, first.at);
         let (sender, latest) = watch::channel(Ok(first.snapshot.clone()));
         let confirmed = Arc::new(Mutex::new(first.at));
         let follower = Follower {
@@ -113,6 +120,7 @@ impl Client {
             span,
             latest: sender,
             tracks_age,
+            observe,
             confirmed: confirmed.clone(),
         };
         tokio::spawn(async move {
@@ -129,7 +137,9 @@ impl Mirror {
     /// Fails while the cluster refuses the mirror, as when a permission or the certificate was revoked. The mirror keeps
     /// trying.
     pub fn current(&self) -> Result<Snapshot, ClientError> {
-        self.latest.has_changed().map_err(|_| stopped())?;
+        self.latest
+            .has_changed()
+            .map_err(|_| ClientError::stopped())?;
         self.latest.borrow().clone()
     }
 
@@ -142,13 +152,12 @@ impl Mirror {
     /// Waits for a snapshot that is newer than the one that this method returned last. It can skip revisions, but never shows a
     /// part of one. Cancel safe.
     pub async fn changed(&mut self) -> Result<Snapshot, ClientError> {
-        self.latest.changed().await.map_err(|_| stopped())?;
+        self.latest
+            .changed()
+            .await
+            .map_err(|_| ClientError::stopped())?;
         self.latest.borrow_and_update().clone()
     }
-}
-
-fn stopped() -> ClientError {
-    Status::cancelled("the mirror has stopped, because its runtime was shut down").into()
 }
 
 /// The result of a list.
@@ -219,14 +228,23 @@ impl Follower {
                     Err(next) => error = next,
                 }
             };
+            self.show(&loaded.snapshot);
             drop(self.latest.send_replace(Ok(loaded.snapshot.clone())));
             *self.confirmed.lock() = loaded.at;
         }
     }
 
+    fn show(&self, snapshot: &Snapshot) {
+        let confirmed = *self.confirmed.lock();
+        (self.observe)(snapshot, confirmed);
+    }
+
     fn apply(&self, snapshot: &mut Snapshot, batch: &[Change]) {
         if !batch.is_empty() {
-            batch.iter().for_each(|change| snapshot.apply(change));
+            for change in batch {
+                snapshot.apply(change);
+                self.show(snapshot);
+            }
             drop(self.latest.send_replace(Ok(snapshot.clone())));
         }
     }

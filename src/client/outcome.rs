@@ -3,6 +3,7 @@
 use super::calls::kv;
 use super::channel::{Channel, was_never_sent};
 use super::error::{ClientError, WriteError, is_from_member};
+use super::prefix::{Enter, Leave};
 use super::reason::{Reason, is_too_large_to_receive};
 use super::retry::{Client, LAST_TRY, Repeat};
 use super::watch::require_leader;
@@ -32,9 +33,11 @@ impl Client {
         send: impl Fn(KvClient<Channel>, Request<Q>) -> Answering,
     ) -> Result<A, WriteError>
     where
-        Q: Clone + Message,
+        Q: Clone + Message + Enter,
+        A: Leave,
         Answering: Future<Output = Result<Response<A>, Status>>,
     {
+        let question = self.prefix.enter(question);
         self.check_size(&question).map_err(WriteError::NotApplied)?;
         let latest = &Mutex::new(Attempt::None);
         let (deadline, send) = (self.deadline(), &send);
@@ -72,6 +75,7 @@ impl Client {
         };
         let outcome = timeout_at(deadline, tries).await;
         let outcome = outcome.unwrap_or(Err(ClientError::TimedOut));
+        let outcome = outcome.map(|response| self.prefix.leave(response));
         outcome.map_err(|error| match (&*latest.lock(), error) {
             (Attempt::InDoubt, error) => WriteError::Unknown(error),
             (Attempt::Rejected(why), ClientError::TimedOut) if is_from_member(why) => {

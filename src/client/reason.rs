@@ -3,6 +3,7 @@
 
 use quorate_base::lock_claim::SESSION_EXPIRED;
 use quorate_base::types::{DISK_FULL, NOT_SERVING};
+use tonic::Code;
 
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// A lagging member appends this text to [`NOT_SERVING`] in its error message.
@@ -13,6 +14,85 @@ pub const OVER_QUOTA: &str = "quorate: prefix quota exceeded";
 pub(super) const HISTORY_REPLACED: &str = "the cluster's history was replaced";
 /// The start of the client's own message when TLS keeps it from connecting.
 pub(super) const TLS_REJECTED: &str = "the TLS handshake was rejected";
+/// The start of the client's own message for a value that it can't convert.
+pub(super) const INVALID_VALUE: &str = "invalid value for the key";
+/// The start of the client's own message when a lock, a claim or a registration has ended.
+pub(super) const LOST: &str = "this client no longer holds the key";
+
+/// What kind of failure an error is. Later releases can add kinds, and move errors out of `Other`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// No member can be reached, or the cluster has no leader or is overloaded. Try again later.
+    Unavailable,
+    /// The time limit of the call has passed. Try again later.
+    TimedOut,
+    /// The write would exceed the quota of a prefix.
+    QuotaFull,
+    /// The whole database has reached its quota, so it accepts only reads and deletes.
+    DatabaseFull,
+    /// The user's roles don't allow the call.
+    PermissionDenied,
+    /// The password or the token is wrong or missing.
+    Unauthenticated,
+    /// The members reject the client's certificate, or the client rejects theirs.
+    TlsRejected,
+    /// A revision that the call needs was compacted. Read the keys again.
+    Compacted,
+    /// The cluster was rebuilt, or restored to an earlier revision. Read the keys again.
+    HistoryReplaced,
+    /// The lease, the lock or the claim has ended.
+    Lost,
+    /// A request or a response is too large, or a transaction has too many operations.
+    TooLarge,
+    /// A value isn't the JSON or the counter that the call expects.
+    InvalidValue,
+    /// An argument or an option is invalid, such as an empty key.
+    InvalidRequest,
+    /// A key, user, role or member that the call needs doesn't exist.
+    NotFound,
+    /// The key, lease, user or role is taken.
+    AlreadyExists,
+    Other,
+}
+
+impl ErrorKind {
+    /// The kind of an error from a member, or from the client itself.
+    pub(super) fn of(code: Code, text: &str) -> Self {
+        match Reason::parse(text) {
+            reason if reason.is_unserved() || reason.is_about_one_member() => Self::Unavailable,
+            reason if reason.is_about_token() => Self::Unauthenticated,
+            Reason::NotLeader | Reason::ConnectionLost => Self::Unavailable,
+            Reason::OverQuota => Self::QuotaFull,
+            Reason::PermissionDenied => Self::PermissionDenied,
+            Reason::WrongPassword => Self::Unauthenticated,
+            Reason::TlsRejected => Self::TlsRejected,
+            Reason::Compacted => Self::Compacted,
+            Reason::HistoryReplaced => Self::HistoryReplaced,
+            Reason::LeaseNotFound | Reason::SessionExpired => Self::Lost,
+            Reason::TooManyOperations | Reason::RequestTooLarge | Reason::TooLarge => {
+                Self::TooLarge
+            }
+            Reason::NameNotFound | Reason::NotGranted => Self::NotFound,
+            Reason::NameExists | Reason::LeaseExists => Self::AlreadyExists,
+            _ if text.starts_with(INVALID_VALUE) => Self::InvalidValue,
+            _ if text.ends_with("database space exceeded") => Self::DatabaseFull,
+            _ if text.ends_with("etcdserver: key not found") => Self::NotFound,
+            _ if text.starts_with("etcdserver: request timed out") => Self::TimedOut,
+            _ if text == "context deadline exceeded" => Self::TimedOut,
+            _ => match code {
+                Code::Unavailable | Code::Internal => Self::Unavailable,
+                Code::DeadlineExceeded => Self::TimedOut,
+                Code::PermissionDenied => Self::PermissionDenied,
+                Code::Unauthenticated => Self::Unauthenticated,
+                Code::InvalidArgument | Code::OutOfRange => Self::InvalidRequest,
+                Code::NotFound => Self::NotFound,
+                Code::AlreadyExists => Self::AlreadyExists,
+                _ => Self::Other,
+            },
+        }
+    }
+}
 
 /// Why a call was rejected. An error has its own variant only if some code acts on it. The rest are `Other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -108,6 +188,8 @@ impl Reason {
             None if text.starts_with(OVER_QUOTA) => Self::OverQuota,
             None if text.starts_with(HISTORY_REPLACED) => Self::HistoryReplaced,
             None if text.starts_with(TLS_REJECTED) => Self::TlsRejected,
+            None if text.starts_with(LOST) => Self::SessionExpired,
+            None if text.starts_with(INVALID_VALUE) => Self::Other,
             None => {
                 let ending = ENDINGS.iter().find(|it| text.ends_with(it.0));
                 let found = ending.or_else(|| PHRASES.iter().find(|it| text.contains(it.0)));
@@ -144,6 +226,22 @@ pub(super) fn is_too_large_to_receive(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_kind_of_an_error_does_not_depend_on_the_keys_in_its_text() {
+        for (code, text, kind) in [
+            (Code::ResourceExhausted, OVER_QUOTA, ErrorKind::QuotaFull),
+            (
+                Code::InvalidArgument,
+                INVALID_VALUE,
+                ErrorKind::InvalidValue,
+            ),
+            (Code::Aborted, LOST, ErrorKind::Lost),
+        ] {
+            let text = format!("{text} \"has been compacted\": {NO_LEADER}");
+            assert_eq!(ErrorKind::of(code, &text), kind, "{text}");
+        }
+    }
 
     #[test]
     fn prefixes_and_details_do_not_change_the_reason() {

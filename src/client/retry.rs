@@ -6,7 +6,10 @@ use super::connection::{Connection, Dialer};
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
 use super::link::{Link, Purpose};
+use super::prefix::Prefix;
 use super::reason::{Reason, TLS_REJECTED};
+use super::receipt::Receipts;
+use super::turns::Turns;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
@@ -54,6 +57,9 @@ pub struct Client {
     observer: Option<Observer>,
     request_bytes_max: usize,
     pub(super) response_bytes_max: usize,
+    pub(super) prefix: Prefix,
+    pub(super) turns: Arc<Turns>,
+    pub(super) receipts: Arc<Receipts>,
 }
 
 type Connections = Arc<[Arc<Connection>]>;
@@ -110,6 +116,9 @@ impl Client {
             observer: None,
             request_bytes_max: usize::MAX,
             response_bytes_max: usize::MAX,
+            prefix: Prefix::default(),
+            turns: Arc::default(),
+            receipts: Arc::default(),
         }
     }
 

@@ -8,10 +8,12 @@ use super::seats::Seats;
 use quorate_base::types::LeaseId;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// A lease that is kept alive while [`Session::expired`] is awaited. It borrows nothing, so its lifetime can be `'static`.
+/// Most programs want a [`Lease`](super::Lease) or a [`Lock`](super::Lock), which renew themselves.
 pub struct Session<'c> {
     pub(super) client: Client,
     pub(super) lease: LeaseId,
@@ -19,6 +21,11 @@ pub struct Session<'c> {
     pub(super) seats: Seats,
     /// Dropping this stops the tasks that clean up after the session's places.
     _alive: watch::Sender<()>,
+}
+
+/// A TTL in whole seconds, rounded up.
+pub(super) fn seconds(ttl: Duration) -> i64 {
+    i64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(i64::MAX)
 }
 
 impl Session<'_> {
@@ -42,6 +49,11 @@ impl Session<'_> {
             lease: granted.id,
             keep_alive: KeepAlive::of_new_lease(client, granted.id, granted.ttl, asked),
         })
+    }
+
+    /// Keys that are attached to this lease are deleted when the session ends.
+    pub fn lease(&self) -> LeaseId {
+        self.lease
     }
 
     /// Keeps the lease alive, and returns when that is no longer possible. Cancel safe.

@@ -119,7 +119,7 @@ impl Op {
         }
     }
 
-    /// Deletes every key in the cluster.
+    /// Deletes every key in the cluster, or in the view.
     pub fn delete_all() -> Self {
         Self::delete_range(span(""))
     }
@@ -152,7 +152,7 @@ impl From<Op> for RequestOp {
 #[derive(Clone)]
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction<'c> {
-    client: &'c Client,
+    pub(super) client: &'c Client,
     request: TxnRequest,
 }
 
@@ -202,9 +202,7 @@ impl Transaction<'_> {
         let response = sent.await?;
         let mut committed = Committed {
             succeeded: response.succeeded,
-            revision: revision_of(response.header),
-            found: Vec::new(),
-            deleted: 0,
+            ..Committed::at(revision_of(response.header))
         };
         let mut left = response.responses;
         left.reverse();
@@ -223,6 +221,15 @@ impl Transaction<'_> {
 }
 
 impl Committed {
+    pub(super) fn at(revision: Revision) -> Self {
+        Self {
+            succeeded: true,
+            revision,
+            found: Vec::new(),
+            deleted: 0,
+        }
+    }
+
     /// The pair that a get has found for this key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
         self.found.iter().rfind(|it| it.key == key.as_ref())

@@ -14,6 +14,7 @@ use tokio::time::timeout_at;
 impl Client {
     /// Replaces a key's value with what `change` makes of it, and returns the new value. If another client writes the key first,
     /// `change` is called again. It gets `None` for a missing key, and returns `None` to write nothing. The key keeps its lease.
+    /// Unlike [`Self::transact`], it writes no other key.
     ///
     /// If a response is lost, this method finds out whether the write was applied, which can take another timeout. The
     /// outcome stays [unknown](WriteError::Unknown) in two cases: the call was creating the key, or the key's next
@@ -24,7 +25,8 @@ impl Client {
         mut change: impl FnMut(Option<&KeyValue>) -> Option<V>,
     ) -> Result<Option<Bytes>, WriteError> {
         let (key, mut known) = (copy(key), None);
-        let (mut has_lost, mut backoff) = (false, Backoff::default());
+        let (mut has_lost, mut backoff) = (false, Backoff::of_conflicts());
+        let turn = self.turn(&key).await;
         loop {
             let (revision, old) = match known.take() {
                 Some(known) => known,
@@ -34,6 +36,7 @@ impl Client {
                     (revision_of(read.header), read.kvs.pop())
                 }
             };
+            turn.moved();
             let Some(new) = change(old.as_ref()).map(copy) else {
                 return Ok(None);
             };
@@ -49,7 +52,7 @@ impl Client {
                     has_lost = true;
                     known = Some((failed.revision, failed.found.pop()));
                 }
-                // Callers that keep colliding spread out. The value is read again, because it ages during the pause.
+                // Clients that keep colliding spread out. The value is read again, because it ages during the pause.
                 Ok(_) => tokio::time::sleep(backoff.next(self.randomness())).await,
                 // Only an update of an existing key can be retried. If a creation succeeded and another client then
                 // deleted the key, the retry would succeed too.

@@ -167,7 +167,7 @@ impl Watch<'_> {
             if let Some(found) = found {
                 self.has_ended |= found.as_ref().map_or(true, |answer| answer.canceled);
                 self.open.take_if(|_| self.has_ended);
-                return Some(found);
+                return Some(found.map(|answer| self.client.prefix.leave(answer)));
             }
         }
         None
@@ -228,7 +228,7 @@ impl Watch<'_> {
                 start_revision: self.position.next,
                 // A member that stops then reports the watch's last position.
                 progress_notify: true,
-                ..self.request.clone()
+                ..self.client.prefix.enter(self.request.clone())
             })),
         };
         self.client.check_size(&create)?;

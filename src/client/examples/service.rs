@@ -1,122 +1,65 @@
 //! A service that neither repeats nor loses work, whatever happens to the cluster. Run several copies of it.
 //!
-//! * An **election** picks the copy that creates jobs: `service/jobs/1`, `service/jobs/2`, and so on.
-//! * Under a **lock**, each copy takes the oldest job, and adds its number to `service/total`.
+//! * An **election** picks the copy that creates jobs, which are the numbers 1, 2, and so on.
+//! * Each copy claims jobs from a **queue**, and adds their numbers to the **counter** `service/total`.
 //! * The **configuration** is watched. When `service/config/state` is `draining`, the copies finish the jobs and exit.
-//!
-//! Each step is one transaction, which checks the lock and everything that the step has read. So after any error, even one with an
-//! unknown outcome, it is safe to begin the step again.
 
-use quorate_client::{Check, Client, Is, Leader, Mirror, Op};
+use quorate_client::{Client, Job, Queue};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const CREATED: &str = "service/created";
-const TOTAL: &str = "service/total";
-const JOBS: &str = "service/jobs/";
+const STATE: &str = "config/state";
 /// How long a copy that has died blocks the others.
 const TTL: Duration = Duration::from_secs(5);
 const PACE: Duration = Duration::from_millis(500);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let client = Client::from_env().await?;
-    let config = client.mirror("service/config/").await?;
+    let app = Client::from_env().await?.prefix("service/");
+    let (jobs, config) = (app.queue("jobs"), app.mirror("config/").await?);
+    let work = async {
+        loop {
+            let is_draining =
+                (config.current()?.get(STATE)).is_some_and(|it| it.value == "draining");
+            if is_draining && jobs.backlog().await.is_ok_and(|it| it.is_empty()) {
+                return Ok(());
+            }
+            if let Ok(job) = timeout(TTL, jobs.claim(TTL)).await {
+                finish(job?).await;
+            }
+        }
+    };
     tokio::select! {
-        created = create_jobs(&client, config) => created?,
-        () = async { loop { work(&client).await; sleep(PACE).await } } => {}
+        failed = create(&app, &jobs) => failed,
+        drained = work => drained,
     }
-    work(&client).await;
-    Ok(())
 }
 
-/// Campaigns, and creates jobs while it leads. Returns when the service is draining.
-async fn create_jobs(client: &Client, mut config: Mirror) -> Result<()> {
+/// Campaigns, and creates jobs while it leads.
+async fn create(app: &Client, jobs: &Queue<i64>) -> Result<()> {
     let name = std::process::id().to_string();
     loop {
-        let leader = tokio::select! {
-            leader = client.campaign("service/leader", &name, TTL) => leader?,
-            draining = draining(&mut config) => return draining,
-        };
+        let leader = app.campaign("leader", &name, TTL).await?;
         eprintln!("{name} leads, with the token {}", leader.token());
-        loop {
-            tokio::select! {
-                () = leader.lost() => break,
-                draining = draining(&mut config) => {
-                    leader.resign().await?;
-                    return draining;
+        while timeout(PACE, leader.lost()).await.is_err() {
+            let created = leader.transact(async |t| {
+                if t.get(STATE).await?.is_none_or(|it| it != "draining") {
+                    t.push(jobs, &t.add("created", 1).await?).await?;
                 }
-                () = sleep(PACE) => {}
-            }
-            if let Err(error) = create_job(client, &leader).await {
+                Ok(())
+            });
+            if let Err(error) = created.await {
                 eprintln!("creating a job: {error}");
             }
         }
     }
 }
 
-async fn draining(config: &mut Mirror) -> Result<()> {
-    let mut now = config.current()?;
-    while now
-        .get("service/config/state")
-        .is_none_or(|it| it.value != "draining")
-    {
-        now = config.changed().await?;
+/// After an error, the job is delivered again.
+async fn finish(job: Job<i64>) {
+    if let Err(error) = job.finish_with(async |t| t.add("total", *job).await).await {
+        eprintln!("finishing job {}: {error}", *job);
     }
-    Ok(())
-}
-
-async fn create_job(client: &Client, leader: &Leader) -> Result<()> {
-    let (created, is_unchanged) = counter(client, CREATED).await?;
-    let number = (created + 1).to_string();
-    let create = leader.transaction().when(is_unchanged);
-    let create = create.then(Op::put(format!("{JOBS}{number:0>10}"), &number));
-    create.then(Op::put(CREATED, &number)).commit().await?;
-    Ok(())
-}
-
-/// Does jobs until there are none left.
-async fn work(client: &Client) {
-    loop {
-        match do_job(client).await {
-            Ok(false) => return,
-            Ok(true) => {}
-            Err(error) => {
-                eprintln!("doing a job: {error}");
-                sleep(PACE).await;
-            }
-        }
-    }
-}
-
-/// Returns whether there was a job.
-async fn do_job(client: &Client) -> Result<bool> {
-    let lock = client.lock("service/lock", TTL).await?;
-    let job = client.list(JOBS).next().await.transpose()?;
-    if let Some(job) = &job {
-        let (total, is_unchanged) = counter(client, TOTAL).await?;
-        let total = total + job.value_str()?.parse::<u64>()?;
-        let finish = lock
-            .transaction()
-            .when(is_unchanged)
-            .when(Check::unchanged(job));
-        let finish = finish.then(Op::delete(&job.key));
-        finish
-            .then(Op::put(TOTAL, total.to_string()))
-            .commit()
-            .await?;
-    }
-    lock.release().await?;
-    Ok(job.is_some())
-}
-
-/// A counter's value, and the check that it still has that value.
-async fn counter(client: &Client, key: &str) -> Result<(u64, Check)> {
-    let (value, revision) = match client.get(key).await? {
-        Some(pair) => (pair.value_str()?.parse()?, pair.mod_revision),
-        None => (0, 0),
-    };
-    Ok((value, Check::mod_revision(key, Is::Equal, revision)))
 }
