@@ -29,12 +29,24 @@ fn read(token: &str) -> Result<Token, Status> {
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     token: Option<Token>,
+    is_unconfined: bool,
 }
 
 impl Caller {
     pub fn with_token(token: &str) -> Result<Self, Status> {
         let token = Some(read(token)?);
-        Ok(Self { token })
+        Ok(Self {
+            token,
+            is_unconfined: false,
+        })
+    }
+
+    /// A caller that can send any call, for a cluster that the laboratory started and shares with a user's program.
+    pub fn unconfined() -> Self {
+        Self {
+            token: None,
+            is_unconfined: true,
+        }
     }
 }
 
@@ -44,7 +56,7 @@ impl Interceptor for Caller {
             .extensions()
             .get::<GrpcMethod<'_>>()
             .map_or("", GrpcMethod::method);
-        if !namespace::allows(method) {
+        if !self.is_unconfined && !namespace::allows(method) {
             let why =
                 format!("the laboratory never sends {method} to a cluster that it did not start");
             return Err(Status::permission_denied(why));

@@ -1,6 +1,7 @@
 //! `cluster-tests list`: the faults, workloads, judges and scripted scenarios. The descriptions come from the code
 //! itself, so the list is always complete.
 
+use crate::application;
 use crate::story::STORIES;
 use anyhow::Result;
 use lab_judges::feature::Feature;
@@ -26,12 +27,16 @@ pub fn text(for_simulation: bool) -> Result<String> {
             "Faults (--fault, --nemesis), with sample values",
             faults(for_simulation),
         ),
+        (
+            "Faults that hit your program (--fault, --nemesis)",
+            Vec::from_iter(application::faults::described().filter(|_| !for_simulation)),
+        ),
         ("Workloads (--workload)", described::<Workload>()),
         ("Features (--require)", described::<Feature>()),
         ("Judges of a run with faults", judges()),
         ("Stories (cluster-tests/golden/*.script)", stories()),
     ];
-    for (title, entries) in sections {
+    for (title, entries) in sections.into_iter().filter(|it| !it.1.is_empty()) {
         let width = entries.iter().map(|(name, _)| name.len()).max();
         let width = width.unwrap_or(0);
         writeln!(text, "{title}:\n")?;

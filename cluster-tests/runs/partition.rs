@@ -36,7 +36,8 @@ pub enum Command {
     /// status is 0 only if every judge passed, including those of availability, and the run was a meaningful test.
     ///
     /// To test your own program: quorate-lab run --fault 'isolate-leader at 5s for 10s' -- ./my-service. The exit status
-    /// is then 1 if that program failed or safety was violated, and 3 if the run proves too little.
+    /// is then 1 if that program failed or safety was violated, and 3 if the run proves too little. To find bugs in
+    /// the program itself, add --copies 3.
     Run(Box<Run>),
     /// Replay stories: scripted partitions, whose output must match the recorded one
     Script {
@@ -55,6 +56,9 @@ pub enum Command {
     /// Run the user's fault commands for another process of this program
     #[command(hide = true)]
     Warden,
+    /// Run one copy of the user's program for another process of this program
+    #[command(hide = true)]
+    Keeper(application::Keeper),
 }
 
 #[derive(clap::Args)]
@@ -104,6 +108,7 @@ impl Command {
                 server.choose()?;
                 runtime.block_on(Box::pin(moving::run(&arguments)))?
             }
+            Self::Keeper(keeper) => return runtime.block_on(keeper.run()),
             Self::Warden => return warden::serve(runtime),
         };
         ensure!(passed, "the run did not pass");

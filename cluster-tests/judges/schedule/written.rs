@@ -10,8 +10,9 @@ use rand::rngs::StdRng;
 use std::time::Duration;
 
 /// The default time before a fault, and after the last one.
-const CALM_MS: u64 = 5000;
-const LENGTH_MS: u64 = 10_000;
+pub const CALM_MS: u64 = 5000;
+/// The default length of a fault.
+pub const LENGTH_MS: u64 = 10_000;
 const FORM: &str = "write NAME [at 5s] [for 10s] [by 200ms]";
 
 /// Parses a duration such as "60s", "5m", "250ms" or "90".

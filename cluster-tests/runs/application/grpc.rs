@@ -1,85 +1,25 @@
-//! Follows the gRPC calls on one connection, and records them.
+//! Splits one HTTP/2 connection into gRPC calls and their messages.
 
-use super::PREFIX;
 use super::frames::{Fields, Frame, Frames};
-use super::traffic::{Call, Connection, Error, Side, Span, Traffic, Watcher};
-use crate::workload::client::failure;
+use super::stream::{CANCELED, CONNECTION_CLOSED, CONNECTION_LOST, Scene, Stream, error_of, reset};
+use super::traffic::{Error, Side};
 use anyhow::Result;
 use bytes::{Buf as _, Bytes, BytesMut};
-use lab_judges::record::operation::Outcome;
 use lab_judges::report::figures::SECOND;
 use percent_encoding::percent_decode;
-use prost::Message;
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::watch_create_request::FilterType;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{
-    LeaseGrantResponse, LeaseKeepAliveRequest, LeaseRevokeRequest, WatchCreateRequest,
-    WatchRequest, WatchResponse,
-};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use tonic::{Code, Status};
 
-pub(super) const CANCELED: &str = "the program canceled the call, for example at its deadline";
-pub(super) const CONNECTION_LOST: &str = "the connection was lost";
-const CONNECTION_CLOSED: &str = "the program closed the connection";
-/// The error for a call that requires a leader when there is none. It is returned before the call is executed.
-const NO_LEADER: &str = "etcdserver: no leader";
 const HEALTH: &str = "/grpc.health.";
-const WATCH: &str = "Watch";
-const RENEW: &str = "LeaseKeepAlive";
-/// The streaming calls that stay open until one side ends them.
-const STREAMS: [&str; 3] = [WATCH, RENEW, "Observe"];
-/// The calls, besides transactions, that must not be applied twice.
-const WRITES: [&str; 7] = [
-    "Put",
-    "DeleteRange",
-    "Lock",
-    "Unlock",
-    "Campaign",
-    "Proclaim",
-    "Resign",
-];
 /// A ping counts as a keep-alive only after this much silence, because libraries also ping right after data arrives, to
 /// measure the bandwidth.
 const PING_AFTER: u64 = SECOND;
 
-/// Where and when a connection's bytes pass.
-pub(super) struct Scene<'a> {
-    pub(super) traffic: &'a mut Traffic,
-    /// The index in `traffic.connections`.
-    pub(super) connection: usize,
-    pub(super) now: u64,
-}
-
-impl Scene<'_> {
-    pub(super) fn connection(&mut self) -> &mut Connection {
-        &mut self.traffic.connections[self.connection]
-    }
-
-    pub(super) fn call(&mut self, method: &str) -> Call {
-        Call {
-            method: method.to_owned(),
-            node: self.connection().node,
-            sent: self.now,
-            writes: WRITES.contains(&method),
-            ..Call::default()
-        }
-    }
-
-    pub(super) fn record(&mut self, call: Call, error: Option<Error>) {
-        let ended = self.now;
-        self.traffic.calls.push(Call {
-            ended,
-            error,
-            ..call
-        });
-    }
-}
-
 pub(super) struct Grpc {
     frames: [Frames; 2],
-    streams: BTreeMap<u32, Stream>,
+    /// Each stream, and the incomplete message from each side.
+    streams: BTreeMap<u32, (Stream, [BytesMut; 2])>,
     /// When the member last sent something, or the program began to wait for it.
     quiet_since: u64,
 }
@@ -110,18 +50,22 @@ impl Grpc {
                     }
                 }
                 (Frame::Data(id, bytes), _) => {
-                    if let Some(stream) = self.streams.get_mut(&id) {
-                        stream.read(side, &bytes, scene);
+                    if let Some((stream, unread)) = self.streams.get_mut(&id) {
+                        let unread = &mut unread[side as usize];
+                        unread.extend_from_slice(&bytes);
+                        while let Some(message) = next_message(unread) {
+                            stream.message(side, message.as_deref(), scene);
+                        }
                     }
                 }
                 (Frame::Reset { stream, .. }, Side::Program) => {
-                    self.end(stream, Some(Error::open(CANCELED)), scene);
+                    self.abandon(stream..=stream, CANCELED, scene);
                 }
                 (Frame::Reset { stream, is_refused }, Side::Member) => {
                     self.end(stream, Some(reset(is_refused)), scene);
                 }
                 (Frame::GoAway(last), Side::Member) => {
-                    for (_, stream) in self.streams.split_off(&(last + 1)) {
+                    for (mut stream, _) in self.streams.split_off(&(last + 1)).into_values() {
                         stream.end(Some(reset(true)), scene);
                     }
                 }
@@ -142,17 +86,35 @@ impl Grpc {
             Some(Side::Program) => CONNECTION_CLOSED,
             Some(Side::Member) => CONNECTION_LOST,
         };
-        for stream in std::mem::take(&mut self.streams).into_values() {
-            stream.end(Some(Error::open(kind)), scene);
-        }
+        self.abandon(0..=u32::MAX, kind, scene);
+    }
+
+    /// Ends streams for the program. Those whose response can still arrive are kept.
+    fn abandon(&mut self, ids: RangeInclusive<u32>, why: &str, scene: &mut Scene<'_>) {
+        let over = self.streams.extract_if(ids, |_, (stream, _)| {
+            stream.end(Some(Error::open(why)), scene);
+            stream.awaited().is_none()
+        });
+        over.for_each(drop);
+    }
+
+    pub(super) fn has_partial_write(&self) -> bool {
+        self.streams.values().any(|it| it.0.is_partial_write())
+    }
+
+    pub(super) fn awaits(&self, exchange: usize) -> bool {
+        let mut streams = self.streams.values();
+        streams.any(|it| it.0.awaited() == Some(exchange))
     }
 
     /// Returns for how long the program has been waiting without a sign of life.
     fn note_quiet(&mut self, scene: &mut Scene<'_>) -> u64 {
-        if self.streams.is_empty() {
+        if self.streams.values().all(|it| it.0.has_ended) {
             self.quiet_since = scene.now;
         }
-        let quiet = scene.now - self.quiet_since;
+        // A frozen copy can't ask for one.
+        let since = self.quiet_since.max(scene.awake_since);
+        let quiet = scene.now.saturating_sub(since);
         let connection = scene.connection();
         connection.longest_quiet = connection.longest_quiet.max(quiet);
         quiet
@@ -165,224 +127,23 @@ impl Grpc {
             return;
         }
         let method = path.rsplit('/').next().unwrap_or_default();
-        let is_unguarded = method == WATCH && fields.get("hasleader") != Some(b"true");
-        scene.connection().has_unguarded_watch |= is_unguarded;
-        note_disturbance(method, scene.traffic);
-        let stream = Stream {
-            call: scene.call(method),
-            ..Stream::default()
-        };
-        self.streams.insert(id, stream);
+        // JSON over HTTP/2 isn't decoded.
+        scene.traffic.transcript.is_incomplete |= path.starts_with("/v3/");
+        let stream = Stream::open(method, fields.get("hasleader") == Some(b"true"), scene);
+        self.streams.insert(id, (stream, Default::default()));
     }
 
     fn end(&mut self, id: u32, error: Option<Error>, scene: &mut Scene<'_>) {
-        if let Some(stream) = self.streams.remove(&id) {
+        if let Some((mut stream, _)) = self.streams.remove(&id) {
             stream.end(error, scene);
         }
     }
 }
 
-pub(super) fn note_disturbance(method: &str, traffic: &mut Traffic) {
-    let what = match method {
-        "Compact" => "compacted the history",
-        "AuthEnable" => "enabled authentication",
-        "MemberAdd" | "MemberRemove" => "changed the membership",
-        _ => return,
-    };
-    traffic.disturbance.get_or_insert(what);
-}
-
-pub(super) fn error_of(status: &Status) -> Option<Error> {
-    (status.code() != Code::Ok).then(|| Error {
-        kind: format!("{:?}: {}", status.code(), status.message()),
-        is_rejection: status.message() == NO_LEADER
-            || matches!(failure(status), Outcome::Refused(_)),
-    })
-}
-
-fn reset(is_refused: bool) -> Error {
-    let verb = if is_refused { "refused" } else { "reset" };
-    Error {
-        kind: format!("the member {verb} the stream"),
-        is_rejection: is_refused,
-    }
-}
-
-#[derive(Default)]
-struct Stream {
-    call: Call,
-    unread: [BytesMut; 2],
-    /// The watch creations and lease renewals that await a response, each with the time it was sent.
-    creations: VecDeque<(u64, WatchCreateRequest)>,
-    renewals: VecDeque<Call>,
-    /// The index in `traffic.watchers` for each watch ID.
-    watchers: BTreeMap<i64, usize>,
-}
-
-impl Stream {
-    fn read(&mut self, side: Side, bytes: &[u8], scene: &mut Scene<'_>) {
-        // Only these methods' responses are needed. Skip the rest, to avoid buffering a large list for nothing.
-        if side == Side::Member && ![WATCH, RENEW, "LeaseGrant"].contains(&&*self.call.method) {
-            return;
-        }
-        self.unread[side as usize].extend_from_slice(bytes);
-        while let Some(mut header) = self.unread[side as usize].get(..5) {
-            let (is_compressed, length) = (header.get_u8() != 0, header.get_u32() as usize);
-            let unread = &mut self.unread[side as usize];
-            if unread.len() < 5 + length {
-                return;
-            }
-            let message = unread.split_to(5 + length).freeze().slice(5..);
-            let is_read = !is_compressed
-                && match side {
-                    Side::Program => self.request(message, scene).is_ok(),
-                    Side::Member => self.response(message, scene).is_ok(),
-                };
-            self.call.writes |= !is_read && self.call.method == "Txn";
-        }
-    }
-
-    fn request(&mut self, message: Bytes, scene: &mut Scene<'_>) -> Result<()> {
-        let operation = match self.call.method.as_str() {
-            "Range" => Request::RequestRange(Message::decode(message)?),
-            "Put" => Request::RequestPut(Message::decode(message)?),
-            "DeleteRange" => Request::RequestDeleteRange(Message::decode(message)?),
-            "Txn" => Request::RequestTxn(Message::decode(message)?),
-            WATCH => {
-                let request = WatchRequest::decode(message)?.request_union;
-                if let Some(RequestUnion::CreateRequest(create)) = request {
-                    self.creations.push_back((scene.now, create));
-                }
-                return Ok(());
-            }
-            RENEW => {
-                let id = LeaseKeepAliveRequest::decode(message)?.id;
-                scene.traffic.leases.entry(id).or_default().is_renewed = true;
-                self.renewals.push_back(scene.call(RENEW));
-                return Ok(());
-            }
-            "LeaseRevoke" => {
-                let id = LeaseRevokeRequest::decode(message)?.id;
-                let lease = scene.traffic.leases.entry(id).or_default();
-                lease.revoked.get_or_insert(scene.now);
-                return Ok(());
-            }
-            _ => return Ok(()),
-        };
-        self.note(&operation, scene.traffic);
-        Ok(())
-    }
-
-    /// Notes what an operation can read and write.
-    fn note(&mut self, operation: &Request, traffic: &mut Traffic) {
-        let key = match operation {
-            Request::RequestRange(range) => {
-                self.call
-                    .reads
-                    .push(Span::new(&range.key, &range.range_end));
-                return;
-            }
-            Request::RequestTxn(txn) => {
-                let all = txn.success.iter().chain(&txn.failure);
-                return all
-                    .flat_map(|it| &it.request)
-                    .for_each(|it| self.note(it, traffic));
-            }
-            Request::RequestPut(put) => &put.key,
-            Request::RequestDeleteRange(delete) => {
-                if Span::new(&delete.key, &delete.range_end).contains(PREFIX.as_bytes()) {
-                    traffic
-                        .disturbance
-                        .get_or_insert("deleted the laboratory's keys");
-                }
-                &delete.key
-            }
-        };
-        self.call.writes = true;
-        if self.call.key.is_empty() {
-            self.call.key = Bytes::copy_from_slice(key);
-        }
-    }
-
-    fn response(&mut self, message: Bytes, scene: &mut Scene<'_>) -> Result<()> {
-        match self.call.method.as_str() {
-            WATCH => self.watch_response(&WatchResponse::decode(message)?, scene),
-            RENEW => self
-                .renewals
-                .pop_front()
-                .into_iter()
-                .for_each(|it| scene.record(it, None)),
-            _ => {
-                let granted = LeaseGrantResponse::decode(message)?;
-                scene.traffic.leases.entry(granted.id).or_default().ttl = granted.ttl;
-            }
-        }
-        Ok(())
-    }
-
-    fn watch_response(&mut self, response: &WatchResponse, scene: &mut Scene<'_>) {
-        let watchers = &mut scene.traffic.watchers;
-        if response.created
-            && let Some((opened, create)) = self.creations.pop_front()
-        {
-            self.watchers.insert(response.watch_id, watchers.len());
-            let skips = |filter: FilterType| create.filters.contains(&filter.into());
-            watchers.push(Watcher {
-                node: self.call.node,
-                span: Span::new(&create.key, &create.range_end),
-                skips_puts: skips(FilterType::Noput),
-                skips_deletes: skips(FilterType::Nodelete),
-                start: match create.start_revision {
-                    0 => response.header.map_or(0, |it| it.revision) + 1,
-                    start => start,
-                },
-                opened,
-                ..Watcher::default()
-            });
-        }
-        let Some(watcher) = self
-            .watchers
-            .get(&response.watch_id)
-            .map(|at| &mut watchers[*at])
-        else {
-            return;
-        };
-        let last = response.events.last().and_then(|it| it.kv.as_ref());
-        watcher
-            .deliveries
-            .extend(last.map(|it| (scene.now, it.mod_revision)));
-        if response.canceled {
-            let why = match response.compact_revision {
-                0 => response.cancel_reason.as_str(),
-                _ => "its revision was compacted",
-            };
-            (watcher.closed, watcher.is_broken) = (Some(scene.now), !why.is_empty());
-            self.watchers.remove(&response.watch_id);
-            if !why.is_empty() {
-                let (call, error) = (scene.call(WATCH), format!("a watch was canceled: {why}"));
-                scene.record(call, Some(Error::open(&error)));
-            }
-        }
-    }
-
-    fn end(self, error: Option<Error>, scene: &mut Scene<'_>) {
-        if !STREAMS.contains(&&*self.call.method) {
-            return scene.record(self.call, error);
-        }
-        let kind = error.as_ref().map(|it| it.kind.as_str());
-        for at in self.watchers.into_values() {
-            let watcher = &mut scene.traffic.watchers[at];
-            (watcher.closed, watcher.is_broken) = (Some(scene.now), kind != Some(CANCELED));
-        }
-        // Canceling or closing the connection isn't a failure, because that is how a program ends a stream it no longer
-        // needs.
-        let is_failure = !matches!(kind, None | Some(CANCELED | CONNECTION_CLOSED));
-        if is_failure && self.renewals.is_empty() {
-            let call = scene.call(&self.call.method);
-            scene.record(call, error.clone());
-        }
-        for renewal in self.renewals {
-            scene.record(renewal, error.clone().or_else(|| Some(reset(false))));
-        }
-    }
+/// Takes a complete message from the buffer. The inner value is `None` if the message is compressed.
+fn next_message(unread: &mut BytesMut) -> Option<Option<Bytes>> {
+    let mut header = unread.get(..5)?;
+    let (is_compressed, length) = (header.get_u8() != 0, header.get_u32() as usize);
+    let message = (unread.len() >= 5 + length).then(|| unread.split_to(5 + length))?;
+    Some((!is_compressed).then(|| message.freeze().slice(5..)))
 }

@@ -1,5 +1,6 @@
 //! The verdict on a run with a program. It passes only if the program worked with the cluster through every fault.
 
+use super::check::Check;
 use super::child::{Ending, Stop};
 use super::traffic::Traffic;
 use lab_judges::judge::finding::{Finding, Verdict};
@@ -20,6 +21,8 @@ pub(super) struct Evidence<'a> {
     pub(super) faults: &'a [u64],
     /// The number of faults in the schedule.
     pub(super) planned: usize,
+    /// The result of `--check`, if it ran.
+    pub(super) check: Option<Check>,
     pub(super) findings: &'a [Finding],
     /// Whether something went wrong with the run itself, such as a fault that couldn't be injected.
     pub(super) has_trouble: bool,
@@ -34,6 +37,7 @@ impl Evidence<'_> {
             () if self.findings.iter().any(breaks_safety) => Overall::Failed,
             () if self.ending.stop == Some(Stop::Interrupted) => Overall::Troubled,
             () if !self.ending.is_success() => Overall::Failed,
+            () if self.check.is_some_and(|it| it != Check::Passed) => Overall::Failed,
             () if let Some(doubt) = self.doubt() => return (Overall::Vacuous, format!(" {doubt}")),
             () if self.findings.iter().any(leaves_safety_open) => Overall::Undecided,
             () if self.has_trouble => Overall::Troubled,
@@ -119,6 +123,7 @@ mod tests {
             at,
             stop,
             status: status.map(ExitStatus::from_raw),
+            copy: None,
         };
         let (time, sigterm) = (Some(Stop::TimeIsUp), Some(15));
         let good = Evidence {
@@ -126,6 +131,7 @@ mod tests {
             ending: ending(30, time, sigterm),
             faults: &[10, 20],
             planned: 2,
+            check: None,
             findings: &[passed],
             has_trouble: false,
             may_be_cut_off: false,

@@ -1,232 +1,217 @@
-//! The program's endpoints. Each is a tap, which records the traffic, in front of a proxy, which applies the link's
-//! faults.
+//! The endpoints of each copy. An endpoint is a tap, which records the traffic, in front of a proxy, which applies the
+//! link's faults.
 
-use super::frames::PREFACE;
-use super::gateway::Gateway;
-use super::grpc::{Grpc, Scene};
-use super::traffic::{Connection, Side, Traffic};
-use crate::cluster::link_state::LinkStates;
+use super::copies::Undo;
+use super::log::{Fate, Held, SharedLog};
+use super::traffic::Side;
+use crate::cluster::link_state::{Cut, LinkState, LinkStates};
 use anyhow::{Context as _, Result};
 use lab_judges::record::recorder::Recorder;
 use lab_judges::schedule::catalogue::program_links;
 use parking_lot::Mutex;
 use quorate_fault_injection::links::network_conditions::NetworkConditions;
 use quorate_fault_injection::links::proxy::{Proxy, Source, Target};
-use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::interval;
+use tokio::time::{Instant, interval, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
 
-/// The node number that stands for the program in a link. It is free, because members count from 1.
-const PROGRAM: usize = 0;
+/// In a link, a copy's node number is this plus its own number. No member's number is that high.
+const FIRST_COPY: usize = 1000;
 const READ_BYTES: usize = 64 << 10;
 const TICK: Duration = Duration::from_millis(10);
+/// How long the first part of a write waits for the rest while a trap is set. A write must be held back as a whole,
+/// because its deadline begins when its headers reach the member.
+const GATHER: Duration = Duration::from_millis(50);
+/// How long a write that was held back gets the connection for itself.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The tap stops reading while this much waits behind a write.
+const BACKLOG_MAX: usize = 16 << 20;
 
+/// The address that a member, and so its taps, listen on.
+pub(super) fn host(members: &[(usize, String)]) -> Result<IpAddr> {
+    let (_, url) = members.first().context("no members")?;
+    let address: SocketAddr = url.trim_start_matches("http://").parse()?;
+    Ok(address.ip())
+}
+
+/// Dropping this closes the endpoints.
 pub(super) struct Taps {
-    conditions: Arc<NetworkConditions>,
-    taps: Vec<(usize, TcpListener, SocketAddr, Proxy)>,
-}
-
-impl Taps {
-    /// Opens a tap for each of `members`, which are pairs of a member number and a client URL.
-    pub(super) async fn open(members: &[(usize, String)], seed: u64) -> Result<Self> {
-        let (conditions, mut taps) = (NetworkConditions::new(seed), Vec::new());
-        for (node, url) in members {
-            let address = url.trim_start_matches("http://").to_owned();
-            let any_port = SocketAddr::new(address.parse::<SocketAddr>()?.ip(), 0).to_string();
-            let target = Target {
-                node: *node,
-                address,
-            };
-            let proxy = Proxy::open(&any_port, Source::Node(PROGRAM), target, &conditions).await?;
-            let listener = TcpListener::bind(&any_port)
-                .await
-                .context("open an endpoint")?;
-            let address = listener.local_addr()?;
-            taps.push((*node, listener, address, proxy));
-        }
-        Ok(Self { conditions, taps })
-    }
-
-    pub(super) fn endpoints(&self) -> String {
-        Vec::from_iter(self.taps.iter().map(|it| it.2.to_string())).join(",")
-    }
-
-    /// Begins to accept connections.
-    pub(super) fn record(self, recorder: &Recorder) -> Recording {
-        let (log, mut tasks) = (Arc::<Mutex<Log>>::default(), JoinSet::new());
-        let nodes = Vec::from_iter(self.taps.iter().map(|it| it.0));
-        tasks.spawn(follow_faults(self.conditions, nodes, recorder.clone()));
-        for (node, listener, _, proxy) in self.taps {
-            let (log, recorder) = (log.clone(), recorder.clone());
-            tasks.spawn(async move {
-                let mut connections = JoinSet::new();
-                loop {
-                    if let Ok((program, _)) = listener.accept().await {
-                        let tap = Tap {
-                            connection: log.lock().open(node),
-                            log: log.clone(),
-                            recorder: recorder.clone(),
-                        };
-                        connections.spawn(tap.carry(program, proxy.address()));
-                    }
-                    while connections.try_join_next().is_some() {}
-                }
-            });
-        }
-        Recording { log, _tasks: tasks }
-    }
-}
-
-async fn follow_faults(conditions: Arc<NetworkConditions>, nodes: Vec<usize>, recorder: Recorder) {
-    let mut ticks = interval(TICK);
-    loop {
-        ticks.tick().await;
-        let mut links = LinkStates::clear();
-        let notes = recorder.notes();
-        for window in notes
-            .windows
-            .iter()
-            .filter(|it| it.began == it.ended && it.skipped.is_none())
-        {
-            for (node, state) in program_links(window, &nodes) {
-                links.worsen(PROGRAM, node, &state);
-                links.worsen(node, PROGRAM, &state);
-            }
-        }
-        conditions.set(&links);
-    }
-}
-
-pub(super) struct Recording {
-    log: Arc<Mutex<Log>>,
+    pub(super) log: SharedLog,
+    /// Each copy's endpoints, separated by commas.
+    pub(super) endpoints: Vec<String>,
+    links: Arc<Links>,
     _tasks: JoinSet<()>,
 }
 
-impl Recording {
-    /// Returns the traffic up to `at`. Later traffic is dropped, because a program that is stopping cancels its calls,
-    /// and those errors aren't caused by faults.
-    pub(super) fn end(self, at: u64) -> Traffic {
-        std::mem::take(&mut *self.log.lock()).end(at)
-    }
-}
-
-/// The traffic so far, and how far each open connection has been read.
-#[derive(Default)]
-pub(super) struct Log {
-    traffic: Traffic,
-    readers: BTreeMap<usize, Reader>,
-    latest: u64,
-}
-
-enum Reader {
-    /// What each side has sent, until the program's first bytes show the protocol.
-    Undecided([Vec<u8>; 2]),
-    Grpc(Box<Grpc>),
-    Gateway(Box<Gateway>),
-}
-
-impl Log {
-    pub(super) fn open(&mut self, node: usize) -> usize {
-        let number = self.traffic.connections.len();
-        self.traffic.connections.push(Connection {
-            node,
-            ..Connection::default()
+impl Taps {
+    /// Opens a tap for each copy and each of `members`, which are pairs of a member number and a client URL.
+    pub(super) async fn open(
+        members: &[(usize, String)],
+        copies: usize,
+        tls: Option<&TlsAcceptor>,
+        (seed, recorder): (u64, &Recorder),
+    ) -> Result<Self> {
+        let links = Arc::new(Links {
+            conditions: NetworkConditions::new(seed),
+            nodes: members.iter().map(|it| it.0).collect(),
+            copies,
+            cuts: Mutex::default(),
+            recorder: recorder.clone(),
         });
-        self.readers
-            .insert(number, Reader::Undecided(Default::default()));
-        number
+        let (log, mut tasks, mut endpoints) = (SharedLog::default(), JoinSet::new(), Vec::new());
+        let any_port = SocketAddr::new(host(members)?, 0).to_string();
+        let scheme = if tls.is_some() { "https://" } else { "" };
+        for copy in 1..=copies {
+            let mut own = Vec::new();
+            for (node, url) in members {
+                let target = Target {
+                    node: *node,
+                    address: url.trim_start_matches("http://").to_owned(),
+                };
+                let source = Source::Node(FIRST_COPY + copy);
+                let endpoint = Endpoint {
+                    listener: (TcpListener::bind(&any_port).await).context("open an endpoint")?,
+                    proxy: Proxy::open(&any_port, source, target, &links.conditions).await?,
+                    tls: tls.cloned(),
+                    copy,
+                    node: *node,
+                };
+                own.push(format!("{scheme}{}", endpoint.listener.local_addr()?));
+                tasks.spawn(endpoint.serve(log.clone(), recorder.clone()));
+            }
+            endpoints.push(own.join(","));
+        }
+        let (followed, mut ticks) = (links.clone(), interval(TICK));
+        tasks.spawn(async move {
+            loop {
+                ticks.tick().await;
+                followed.update();
+            }
+        });
+        Ok(Self {
+            log,
+            endpoints,
+            links,
+            _tasks: tasks,
+        })
     }
 
-    pub(super) fn read(&mut self, connection: usize, side: Side, bytes: &[u8], now: u64) {
-        let Some(reader) = self.readers.get_mut(&connection) else {
-            return;
-        };
-        self.latest = self.latest.max(now);
-        let mut scene = Scene {
-            traffic: &mut self.traffic,
-            connection,
-            now: self.latest,
-        };
-        if reader.read(side, bytes, &mut scene).is_err() {
-            scene.connection().is_unreadable = true;
-            self.readers.remove(&connection);
-        }
-    }
-
-    pub(super) fn close(&mut self, connection: usize, by: Option<Side>, now: u64) {
-        self.latest = self.latest.max(now);
-        let mut scene = Scene {
-            traffic: &mut self.traffic,
-            connection,
-            now: self.latest,
-        };
-        match self.readers.remove(&connection) {
-            Some(Reader::Grpc(mut grpc)) => grpc.close(by, &mut scene),
-            Some(Reader::Gateway(mut gateway)) => gateway.close(by, &mut scene),
-            Some(Reader::Undecided(_)) | None => {}
-        }
-    }
-
-    pub(super) fn end(mut self, at: u64) -> Traffic {
-        for connection in Vec::from_iter(self.readers.keys().copied()) {
-            self.close(connection, None, at);
-        }
-        self.traffic.calls.retain(|it| it.ended <= at);
-        self.traffic
+    /// Cuts a copy off from every member, until the result is dropped.
+    pub(super) fn cut(&self, copy: usize, how: Cut) -> Undo<impl FnMut()> {
+        self.links.cuts.lock().push((copy, how));
+        self.links.update();
+        Undo(move || {
+            let mut cuts = self.links.cuts.lock();
+            if let Some(at) = cuts.iter().position(|it| *it == (copy, how)) {
+                cuts.remove(at);
+            }
+        })
     }
 }
 
-impl Reader {
-    fn read(&mut self, side: Side, bytes: &[u8], scene: &mut Scene<'_>) -> Result<()> {
-        let sent = match self {
-            Self::Grpc(grpc) => return grpc.read(side, bytes, scene),
-            Self::Gateway(gateway) => {
-                gateway.read(side, bytes, scene);
-                return Ok(());
+/// The links between the copies and the members.
+struct Links {
+    conditions: Arc<NetworkConditions>,
+    nodes: Vec<usize>,
+    copies: usize,
+    cuts: Mutex<Vec<(usize, Cut)>>,
+    recorder: Recorder,
+}
+
+impl Links {
+    /// Applies the copies' cuts, and those faults of the cluster that the program suffers too.
+    fn update(&self) {
+        let mut links = LinkStates::clear();
+        let mut worsen = |copy: usize, node: usize, state: &LinkState| {
+            links.worsen(FIRST_COPY + copy, node, state);
+            links.worsen(node, FIRST_COPY + copy, state);
+        };
+        // The lock is held to the end, so that an older state can't overwrite a newer one.
+        let cuts = self.cuts.lock();
+        for (copy, how) in cuts.iter() {
+            for node in &self.nodes {
+                worsen(*copy, *node, &LinkState::cut(*how));
             }
-            Self::Undecided(sent) => sent,
-        };
-        sent[side as usize].extend(bytes);
-        if sent[0].len() < PREFACE.len() {
-            return Ok(());
         }
-        let [asked, answered] = std::mem::take(sent);
-        let frames = asked.strip_prefix(PREFACE);
-        anyhow::ensure!(asked[0].is_ascii_uppercase(), "this is not HTTP");
-        scene.connection().uses_gateway = frames.is_none();
-        *self = match frames {
-            Some(_) => Self::Grpc(Box::new(Grpc::new())),
-            None => Self::Gateway(Box::default()),
-        };
-        self.read(Side::Program, frames.unwrap_or(&asked), scene)?;
-        self.read(Side::Member, &answered, scene)
+        let notes = self.recorder.notes();
+        let windows = notes.windows.iter();
+        for window in windows.filter(|it| it.began == it.ended && it.skipped.is_none()) {
+            for (node, state) in program_links(window, &self.nodes) {
+                (1..=self.copies).for_each(|copy| worsen(copy, node, &state));
+            }
+        }
+        self.conditions.set(&links);
+    }
+}
+
+struct Endpoint {
+    listener: TcpListener,
+    proxy: Proxy,
+    tls: Option<TlsAcceptor>,
+    copy: usize,
+    node: usize,
+}
+
+impl Endpoint {
+    async fn serve(self, log: SharedLog, recorder: Recorder) {
+        let mut connections = JoinSet::new();
+        loop {
+            if let Ok((program, _)) = self.listener.accept().await {
+                let tap = Tap {
+                    connection: log.lock().open(self.copy, self.node),
+                    log: log.clone(),
+                    recorder: recorder.clone(),
+                    is_holding: AtomicBool::new(false),
+                    is_muted: AtomicBool::new(false),
+                };
+                connections.spawn(tap.carry(program, self.proxy.address(), self.tls.clone()));
+            }
+            while connections.try_join_next().is_some() {}
+        }
     }
 }
 
 struct Tap {
-    log: Arc<Mutex<Log>>,
+    log: SharedLog,
     connection: usize,
     recorder: Recorder,
+    /// Set while a write is held back. It is delivered even if the program goes away.
+    is_holding: AtomicBool,
+    /// Set once the program must get nothing more.
+    is_muted: AtomicBool,
+}
+
+impl Drop for Tap {
+    fn drop(&mut self) {
+        self.log.lock().forget(self.connection);
+    }
 }
 
 impl Tap {
-    async fn carry(self, mut program: TcpStream, proxy: SocketAddr) -> io::Result<()> {
+    async fn carry(
+        self,
+        mut program: TcpStream,
+        proxy: SocketAddr,
+        tls: Option<TlsAcceptor>,
+    ) -> io::Result<()> {
         let mut member = TcpStream::connect(proxy).await?;
         program.set_nodelay(true)?;
         member.set_nodelay(true)?;
-        let ((from_program, to_program), (from_member, to_member)) =
-            (program.split(), member.split());
-        let copied = tokio::try_join!(
-            self.copy(Side::Program, from_program, to_member),
-            self.copy(Side::Member, from_member, to_program),
-        );
+        let copied = match tls {
+            None => self.join(&mut program, &mut member).await,
+            Some(tls) => {
+                let accepted = Box::pin(tls.accept(&mut program)).await;
+                let decrypted = Box::new(accepted.inspect_err(explain_handshake)?);
+                self.join(decrypted, &mut member).await
+            }
+        };
         if copied.is_err() {
             // Forward the failure to both sides as a TCP reset.
             program.set_zero_linger()?;
@@ -235,36 +220,154 @@ impl Tap {
         Ok(())
     }
 
-    /// Forwards one direction. Bytes are recorded before they are forwarded, so a response is never recorded before its
-    /// request.
-    async fn copy(
+    async fn join(
         &self,
-        side: Side,
-        mut from: ReadHalf<'_>,
-        mut to: WriteHalf<'_>,
+        program: impl AsyncRead + AsyncWrite,
+        member: &mut TcpStream,
     ) -> io::Result<()> {
-        let close = |by| {
-            self.log
-                .lock()
-                .close(self.connection, Some(by), self.recorder.now());
-        };
-        let other = if side == Side::Program {
-            Side::Member
-        } else {
-            Side::Program
-        };
+        let (from_program, to_program) = tokio::io::split(program);
+        let (from_member, to_member) = member.split();
+        let requests = self.forward_requests(from_program, to_member);
+        let responses = self.forward_responses(from_member, to_program);
+        tokio::try_join!(requests, responses).map(drop)
+    }
+
+    /// Bytes are recorded before they are forwarded, so a response is never recorded before its request.
+    async fn forward_requests(
+        &self,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let mut queue = Queue::default();
+        loop {
+            if queue.held.is_none() && queue.end.is_none() {
+                self.read_request(&mut from, &mut queue).await;
+            }
+            while queue.held.is_none() && queue.end.is_none() && self.awaits_rest() {
+                let rest = self.read_request(&mut from, &mut queue);
+                if timeout(GATHER, rest).await.is_err() {
+                    break;
+                }
+            }
+            let (bytes, held) = (std::mem::take(&mut queue.bytes), queue.held.take());
+            let Some((exchange, mut fate)) = held else {
+                self.send(&mut to, &bytes).await?;
+                match queue.end.take() {
+                    Some(end) => return end.and(to.shutdown().await),
+                    None => continue,
+                }
+            };
+            self.is_holding.store(true, Ordering::Relaxed);
+            // Keep reading, to record when the program gives up and what it sends next.
+            let fate = loop {
+                let is_open = queue.end.is_none() && queue.bytes.len() < BACKLOG_MAX;
+                tokio::select! {
+                    biased;
+                    fate = &mut fate => break fate.unwrap_or(Fate::Deliver),
+                    () = self.read_request(&mut from, &mut queue), if is_open => {}
+                }
+            };
+            if fate == Fate::LoseResponse {
+                self.is_muted.store(true, Ordering::Relaxed);
+                self.close(Side::Member);
+            }
+            self.send(&mut to, &bytes).await?;
+            // What follows may cancel the write, so it waits until the member has responded.
+            let limit = Instant::now() + RESPONSE_TIMEOUT;
+            while Instant::now() < limit && self.log.lock().awaits_response(exchange) {
+                sleep(TICK).await;
+            }
+            self.is_holding.store(false, Ordering::Relaxed);
+            if fate == Fate::LoseResponse {
+                return Err(io::ErrorKind::ConnectionReset.into());
+            }
+            if queue.held.is_none() {
+                self.send(&mut to, &std::mem::take(&mut queue.bytes))
+                    .await?;
+            }
+        }
+    }
+
+    /// Reads once from the program. It can be canceled without losing bytes.
+    async fn read_request(&self, from: &mut (impl AsyncRead + Unpin), queue: &mut Queue) {
+        let first = queue.bytes.len();
+        queue.bytes.reserve(READ_BYTES);
+        match from.read_buf(&mut queue.bytes).await {
+            Ok(1..) => {
+                let held = self.record(Side::Program, &queue.bytes[first..]);
+                queue.held = queue.held.take().or(held);
+            }
+            end => {
+                self.close(Side::Program);
+                queue.end = Some(end.map(drop));
+            }
+        }
+    }
+
+    async fn send(&self, to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+        let sent = to.write_all(bytes).await;
+        sent.inspect_err(|_| self.close(Side::Member))
+    }
+
+    async fn forward_responses(
+        &self,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];
         loop {
-            let count = from.read(&mut buffer).await.inspect_err(|_| close(side))?;
+            let read = from.read(&mut buffer).await;
+            let count = read.inspect_err(|_| self.close(Side::Member))?;
             if count == 0 {
-                close(side);
+                self.close(Side::Member);
+                self.log.lock().forget(self.connection);
                 return to.shutdown().await;
             }
-            let bytes = &buffer[..count];
-            self.log
-                .lock()
-                .read(self.connection, side, bytes, self.recorder.now());
-            to.write_all(bytes).await.inspect_err(|_| close(other))?;
+            self.record(Side::Member, &buffer[..count]);
+            if self.is_muted.load(Ordering::Relaxed) {
+                continue;
+            }
+            let written = to.write_all(&buffer[..count]).await;
+            if let Err(error) = written.and(to.flush().await) {
+                self.close(Side::Program);
+                if !self.is_holding.load(Ordering::Relaxed) {
+                    return Err(error);
+                }
+            }
         }
+    }
+
+    fn awaits_rest(&self) -> bool {
+        self.log.lock().awaits_rest(self.connection)
+    }
+
+    fn record(&self, side: Side, bytes: &[u8]) -> Option<Held> {
+        let now = self.recorder.now();
+        self.log.lock().read(self.connection, side, bytes, now)
+    }
+
+    fn close(&self, by: Side) {
+        let now = self.recorder.now();
+        self.log.lock().close(self.connection, Some(by), now);
+    }
+}
+
+/// What the program has sent, and the tap hasn't forwarded yet.
+#[derive(Default)]
+struct Queue {
+    bytes: Vec<u8>,
+    /// A write among the bytes that a trap has caught.
+    held: Option<Held>,
+    /// How the program's side ended.
+    end: Option<io::Result<()>>,
+}
+
+/// Prints the first handshake that fails for a reason other than a closed connection.
+fn explain_handshake(error: &io::Error) {
+    static FIRST: Once = Once::new();
+    if error.kind() == io::ErrorKind::InvalidData {
+        FIRST.call_once(|| {
+            println!("A TLS handshake failed: {error}. With --secure, the program must use TLS and trust ETCDCTL_CACERT.");
+        });
     }
 }

@@ -1,13 +1,16 @@
 use super::frames::PREFACE;
 use super::gaps::{Gap, gaps};
 use super::hints::hints;
-use super::tap::Log;
+use super::log::Log;
 use super::traffic::{Call, Side, Span, Traffic, Watcher};
+use super::transcript::{Request, Response};
 use super::truth::Event;
 use lab_judges::report::figures::SECOND;
 use prost::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use quorate_proto::etcdserverpb::{
+    PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -74,7 +77,7 @@ impl Talk {
 
     fn read(&self, piece: usize, end: u64) -> Traffic {
         let mut log = Log::default();
-        let connection = log.open(2);
+        let connection = log.open(1, 2);
         log.read(connection, Side::Program, PREFACE, 0);
         for (at, side, bytes) in &self.0 {
             for piece in bytes.chunks(piece) {
@@ -142,28 +145,117 @@ fn damaged_bytes_cause_no_panic() {
 }
 
 #[test]
-fn gateway_calls_are_recorded_with_their_errors() {
-    let mut log = Log::default();
-    let connection = log.open(1);
-    let put = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\n\r\n{}";
-    let timed_out = b"HTTP/1.1 503 Unavailable\r\n\r\n{\"code\":14,\"message\":\"etcdserver: request timed out\"}";
-    for response in [&b"HTTP/1.1 200 OK\r\n\r\n{}"[..], timed_out] {
-        log.read(connection, Side::Program, put, 1);
-        log.read(connection, Side::Member, response, 2);
+fn response_to_a_canceled_call_is_recorded_as_unseen() {
+    let mut talk = Talk::default();
+    talk.put(1, 1);
+    talk.put(1, 3);
+    talk.frame((2, Side::Program), (3, 0), 1, &8_u32.to_be_bytes());
+    for stream in [1, 3] {
+        talk.message((3, Side::Member), stream, &PutResponse::default());
+        talk.headers((3, Side::Member), stream, &[("grpc-status", "0")]);
     }
-    let calls = log.end(2).calls;
-    assert_eq!(
-        Vec::from_iter(calls.iter().map(Call::is_unknown_write)),
-        [false, true]
-    );
-    assert!(
-        calls[1]
-            .error
-            .as_ref()
-            .unwrap()
-            .kind
-            .ends_with("request timed out")
-    );
+    let traffic = talk.read(7, 4);
+    let exchanges = traffic.transcript.exchanges.iter();
+    let fates = exchanges.map(|it| (it.response.is_some(), it.seen, it.failed.is_some()));
+    let expected = [(true, None, true), (true, Some(3 * SECOND), false)];
+    assert_eq!(Vec::from_iter(fates), expected);
+    assert_eq!(traffic.calls.len(), 2);
+}
+
+fn post(path: &str, body: &str) -> (Side, String) {
+    let head = format!("POST /v3/{path} HTTP/1.1\r\ncontent-length: {}", body.len());
+    (Side::Program, format!("{head}\r\n\r\n{body}"))
+}
+
+/// A chunked response. An empty chunk ends it.
+fn respond(status: u16, chunks: &[&str]) -> (Side, String) {
+    let chunks = chunks
+        .iter()
+        .map(|it| format!("{:x}\r\n{it}\r\n", it.len()));
+    let head = format!("HTTP/1.1 {status} X\r\nTransfer-Encoding: chunked\r\n\r\n");
+    (Side::Member, head + &chunks.collect::<String>())
+}
+
+fn gateway_talk() -> Vec<(Side, String)> {
+    vec![
+        post(
+            "kv/put",
+            r#"{"key":"aw==","value":"dg==","lease":"7","new":1}"#,
+        ),
+        (Side::Member, "HTTP/1.1 100 Continue\r\n\r\n".to_owned()),
+        respond(200, &[r#"{"header":{"revi"#, r#"sion":"5"}}"#, ""]),
+        post("kv/put", r#"{"key":"aw=="}"#),
+        respond(
+            503,
+            &[
+                r#"{"code":14,"message":"etcdserver: request timed out"}"#,
+                "",
+            ],
+        ),
+        post("lease/keepalive", r#"{"ID":7}"#),
+        respond(200, &[r#"{"result":{"ID":"7","TTL":"5"}}"#, ""]),
+        post("watch", r#"{"create_request":{"key":"aw=="}}"#),
+        respond(
+            200,
+            &[
+                "{\"result\":{\"created\":true}}\n{\"result\":{\"events\":[{\"kv\":{}",
+                "}]}}\n",
+            ],
+        ),
+    ]
+}
+
+fn read_gateway(talk: &[(Side, String)], piece: usize) -> Traffic {
+    let mut log = Log::default();
+    let connection = log.open(2, 1);
+    for (side, text) in talk {
+        for piece in text.as_bytes().chunks(piece) {
+            log.read(connection, *side, piece, 1);
+        }
+    }
+    log.end(2)
+}
+
+#[test]
+fn gateway_calls_are_decoded_however_the_bytes_are_split() {
+    for piece in [1, 7, 1000] {
+        let traffic = read_gateway(&gateway_talk(), piece);
+        let unknown = traffic.calls.iter().map(Call::is_unknown_write);
+        assert_eq!(Vec::from_iter(unknown), [false, true, false]);
+        let transcript = &traffic.transcript;
+        let [put, timed_out, renewal] = &transcript.exchanges[..] else {
+            panic!("{transcript:?}");
+        };
+        assert!(matches!(&put.request, Request::Put(it) if it.value == "v" && it.lease == 7));
+        assert!(
+            matches!(&put.response, Some((_, Response::Put(it))) if it.header.unwrap().revision == 5)
+        );
+        let error = &timed_out.failed.as_ref().unwrap().1;
+        assert!(error.kind.ends_with("request timed out"));
+        assert!(
+            matches!(&renewal.response, Some((_, Response::LeaseKeepAlive(it))) if it.ttl == 5)
+        );
+        let responses = transcript.subscriptions[0].responses.iter();
+        assert_eq!(
+            Vec::from_iter(responses.map(|it| it.1.events.len())),
+            [0, 1]
+        );
+        assert!(!transcript.is_incomplete && put.origin.copy == 2 && put.seen.is_some());
+    }
+}
+
+#[test]
+fn damaged_gateway_traffic_causes_no_panic() {
+    let mut random = StdRng::seed_from_u64(1);
+    let mut incomplete = 0;
+    for _ in 0..300 {
+        let mut talk = gateway_talk();
+        let at = random.random_range(0..talk.len());
+        let text = &mut talk[at].1;
+        text.remove(random.random_range(0..text.len()));
+        incomplete += usize::from(read_gateway(&talk, 50).transcript.is_incomplete);
+    }
+    assert!((1..300).contains(&incomplete), "{incomplete}");
 }
 
 #[test]

@@ -67,8 +67,8 @@ impl Call {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Connection {
+    pub(super) copy: usize,
     pub(super) node: usize,
-    pub(super) uses_gateway: bool,
     /// It wasn't plain HTTP. Most likely the program tried TLS.
     pub(super) is_unreadable: bool,
     /// Whether the program has asked a quiet member for a sign of life, with a ping or a health check.
@@ -111,6 +111,7 @@ impl fmt::Display for Span {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watcher {
+    pub(super) copy: usize,
     pub(super) node: usize,
     pub(super) span: Span,
     pub(super) skips_puts: bool,

@@ -49,7 +49,7 @@ pub(super) struct Exchange {
     pub(super) request: Request,
     /// When the program sent it. A fault can deliver it to the member much later.
     pub(super) sent: u64,
-    /// The member's successful response and its time, whether or not the program got it.
+    /// The member's successful response and its time, whether or not the program got it. It is missing if a link dropped it.
     pub(super) response: Option<(u64, Response)>,
     /// When the response was passed to the program, which was still waiting for it. A frozen copy reads it later.
     pub(super) seen: Option<u64>,
@@ -122,6 +122,8 @@ pub(super) struct Subscription {
     pub(super) responses: Vec<(u64, pb::WatchResponse)>,
     /// When it was canceled by either side, or its stream ended.
     pub(super) ended: Option<u64>,
+    /// Whether it ended with an error or a closed connection, rather than being canceled by the program.
+    pub(super) is_broken: bool,
 }
 
 /// A fault that hit a copy.

@@ -1,6 +1,7 @@
 //! What really happened: every event and the end of every lease, at the time when the first member reported it.
 
 use super::PREFIX;
+use crate::caller::Caller;
 use crate::dial;
 use anyhow::Result;
 use bytes::Bytes;
@@ -71,6 +72,11 @@ impl Follower {
         })
     }
 
+    /// The last revision that has been read.
+    pub(super) fn revision(&self) -> i64 {
+        self.truth.lock().revision
+    }
+
     pub(super) fn end(self) -> Truth {
         std::mem::take(&mut self.truth.lock())
     }
@@ -94,8 +100,8 @@ impl Source {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-        let mut client =
-            WatchClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        let mut client = WatchClient::with_interceptor(self.channel.clone(), Caller::unconfined())
+            .max_decoding_message_size(usize::MAX);
         let mut responses = client.watch(requests).await?.into_inner();
         while let Some(response) = responses.message().await?.filter(|it| !it.canceled) {
             let mut truth = self.truth.lock();
@@ -122,8 +128,8 @@ impl Source {
     /// Polls one member's leases, and records when each disappears. A list is compared only with the same member's
     /// previous list, because another member can be ahead.
     async fn list_leases(&self) {
-        let mut client =
-            LeaseClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        let mut client = LeaseClient::with_interceptor(self.channel.clone(), Caller::unconfined())
+            .max_decoding_message_size(usize::MAX);
         let mut before = BTreeSet::new();
         loop {
             if let Ok(list) = client.lease_leases(LeaseLeasesRequest {}).await {

@@ -141,9 +141,6 @@ impl<'a> View<'a> {
                     .unwrap_or_default()
             ),
         ];
-        if self.traffic.connections.iter().any(|it| it.uses_gateway) {
-            lines.push("The watches and leases of the JSON gateway are not examined.".to_owned());
-        }
         if self
             .traffic
             .calls

@@ -3,6 +3,7 @@
 use super::plan::{Kind, Plan, invocation, usual_workloads};
 use super::verdict;
 use crate::application;
+use crate::application::faults::ProgramFaults;
 use crate::cluster::store::shell_line;
 use anyhow::{Result, bail, ensure};
 use lab_judges::feature::Feature;
@@ -17,6 +18,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 const TIME: Duration = Duration::from_secs(60);
+/// The default length of a run that picks faults for a program. With its last fault, it stays under a minute.
+const TIME_WITH_PICKS: Duration = Duration::from_secs(40);
+const NEMESES: [&str; 5] = [
+    "isolate-leader",
+    "kill-leader",
+    "bridge",
+    "pause-leader",
+    COMBINED,
+];
 const RATE: u32 = 400;
 /// The workloads that run alongside a user's program. They only need to give the judges something to check.
 const WORKLOADS_BESIDE_PROGRAM: [Workload; 3] =
@@ -40,18 +50,15 @@ pub struct Arguments {
     /// The workloads to run (default: all).
     #[arg(long, value_enum, value_delimiter = ',')]
     pub workload: Vec<Workload>,
-    /// The faults to inject: a list of names, "all" for every fault that the cluster supports, or "none".
-    #[arg(
-        long,
-        value_delimiter = ',',
-        default_value = "isolate-leader,kill-leader,bridge,pause-leader,combined"
-    )]
+    /// The faults to inject: a list of names, "all" for every fault that the cluster supports, or "none" (default:
+    /// isolate-leader,kill-leader,bridge,pause-leader,combined, or with --copies the faults that hit your program).
+    #[arg(long, value_delimiter = ',')]
     pub nemesis: Vec<String>,
-    /// A fault at a time that you choose, such as 'isolate-leader at 5s for 10s' or 'slow-links by 200ms'. Can be repeated.
+    /// A fault at a time that you choose, such as 'isolate-leader at 5s for 10s', 'slow-links by 200ms' or 'freeze-copy 2'. Can be repeated.
     #[arg(long, conflicts_with_all = ["nemesis", "schedule"])]
     pub fault: Vec<String>,
     /// The length of the run, such as 60s or 5m. It is extended until every fault has occurred and can be judged (default: 60s,
-    /// or 5 s past the last --fault).
+    /// 40s with --copies, or 5 s past the last --fault).
     #[arg(long, value_parser = duration)]
     pub time: Option<Duration>,
     /// Operations per second, across the laboratory's clients (default: 400, or 40 beside your program).
@@ -86,8 +93,20 @@ pub struct Arguments {
 /// Performs the run. Returns true if it passed.
 pub async fn run(arguments: &Arguments, program: &application::Arguments) -> Result<bool> {
     let has_program = !program.command.is_empty();
+    let mut own = arguments.clone();
+    let faults = ProgramFaults::take(&mut own.fault, &mut own.nemesis, program.copies)?;
+    ensure!(
+        has_program || faults.is_empty(),
+        "these faults hit your own program: name that after --"
+    );
+    // A recorded schedule has only the cluster's faults, and its own length.
+    if !faults.is_empty() && own.schedule.is_none() {
+        let usual = faults.picks().then_some(TIME_WITH_PICKS);
+        let least = Duration::from_millis(faults.ends_ms());
+        own.time = Some(own.time.or(usual).unwrap_or_default().max(least));
+    }
     let mut plan = match has_program {
-        true => plan_beside_program(arguments)?,
+        true => plan_beside_program(&own)?,
         false => plan(arguments)?,
     };
     if has_program || !arguments.fault.is_empty() {
@@ -112,7 +131,7 @@ pub async fn run(arguments: &Arguments, program: &application::Arguments) -> Res
         plan.workloads.len(),
         plan.rate
     );
-    println!("{}", plan.schedule);
+    println!("{faults}{}", plan.schedule);
     let seconds = plan.schedule.ends_ms / 1000 + OVERHEAD_SECONDS;
     match program.wait {
         true => println!("The run lasts until the program exits."),
@@ -122,7 +141,7 @@ pub async fn run(arguments: &Arguments, program: &application::Arguments) -> Res
     }
     if has_program {
         let is_timed = arguments.time.is_some();
-        return Box::pin(application::run(program, &plan, is_timed, &dir)).await;
+        return Box::pin(application::run(program, (&plan, &faults), is_timed, &dir)).await;
     }
     let recording = Box::pin(super::run(&plan)).await?;
     let control = arguments.control.clone().or_else(|| control_of(&plan));
@@ -234,7 +253,10 @@ fn plan_with(arguments: &Arguments, last_act: bool) -> Result<Plan> {
         Kind::Endpoints(_) => confined(&workloads)?,
         _ => Vec::new(),
     };
-    let mut names = arguments.nemesis.clone();
+    let mut names = match arguments.nemesis[..] {
+        [] => NEMESES.map(str::to_owned).to_vec(),
+        _ => arguments.nemesis.clone(),
+    };
     let seconds = arguments.time.unwrap_or(TIME).as_secs();
     let schedule = match &arguments.schedule {
         Some(file) => Schedule::read(file, Some(nodes))?,
