@@ -22,7 +22,7 @@
 //! | [`recording`] | keeps the record of this run up to date |
 //! | [`open_files`] | adapts the connection limit to the files that the member needs |
 //! | [`mod@serve`] | the member, step by step |
-//! | [`consensus_task`] [`serving`] | runs consensus; serves clients meanwhile |
+//! | [`serving`] | serves clients while consensus runs |
 //! | [`loops`] | its event loops |
 //! | [`ports`] | its ports and their TLS settings |
 //! | [`front`] | which handlers serve the client ports at each stage |
@@ -36,7 +36,6 @@ pub mod embedded;
 pub mod http;
 pub mod start;
 
-mod consensus_task;
 mod front;
 mod loops;
 mod next_step;

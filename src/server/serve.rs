@@ -1,12 +1,12 @@
 //! A member from start to stop. Each [`Phase`] is one step, which returns the next.
 
-use super::consensus_task::ConsensusTask;
 use super::front::Front;
 use super::ports::Ports;
 use super::report::Vitals;
 use super::serving::Serving;
 use crate::loops::raft_loop::RaftLoop;
 use crate::start::archive_repair;
+use crate::start::consensus_task::ConsensusTask;
 use crate::start::{DirectoryId, Recovery, Start, decide, revocations, stateful_set};
 use quorate_archive::{Bucket, Keys};
 use quorate_base::config::{Archive, Config};

@@ -1,6 +1,6 @@
 //! Why a member stops, and what it does before it closes.
 
-use super::bootstrap::ClusterExists;
+use super::candidate::ClusterExists;
 use super::damage::Damaged;
 use super::dir_watch::Loss;
 use super::join::claim_own_id;

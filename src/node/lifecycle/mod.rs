@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`run`](mod@run) | all steps, from opening the directory to the last flush |
 //! | [`start_mode`] | bootstraps a cluster, joins one, or restarts |
-//! | [`bootstrap`] | the first start of an initial member |
+//! | [`candidate`] | the calls that a member makes before its first vote |
 //! | [`join`] | the first start of a member that joins |
 //! | [`first_calls`] | what those two share |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
@@ -25,7 +25,7 @@
 //! | [`removal`] | how a member learns that it was removed, or is a duplicate |
 //! | [`lost_quorum`] | logs the recovery options when the majority is gone |
 
-mod bootstrap;
+mod candidate;
 mod chores;
 mod damage;
 mod dir_watch;
@@ -53,7 +53,7 @@ mod scrub;
 mod start_mode;
 mod state;
 
-pub use bootstrap::ClusterExists;
+pub use candidate::ClusterExists;
 pub(crate) use chores::Chores;
 pub use damage::disk_advice;
 pub(crate) use divergence::{CopyCheck, Divergence};

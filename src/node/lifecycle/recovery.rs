@@ -1,6 +1,6 @@
 //! Decides what a member does after a failure: it repairs its files, joins another cluster, or exits.
 
-use super::bootstrap::ClusterExists;
+use super::candidate::ClusterExists;
 use super::damage::{self, Journal};
 use super::end::Ended;
 use super::progress::Progress;

@@ -1,6 +1,6 @@
 //! How this member starts, as decided by `quorate_directory::start::decide`, and the check before its first vote.
 
-use super::bootstrap::FirstStart;
+use super::candidate::FirstStart;
 use super::join;
 use super::peers::Peers;
 use super::progress::Progress;

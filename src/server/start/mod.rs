@@ -3,6 +3,7 @@
 //! | file | what |
 //! |---|---|
 //! | [`mod@decide`] | the loop that asks, waits and stages until the member can start |
+//! | `consensus_task` | the task that opens the data directory and runs consensus |
 //! | [`context`] | the context shared by all steps |
 //! | [`discovery`] [`stateful_set`] | finds the members when no flag lists them |
 //! | [`join`] | asks for a running cluster's members |
@@ -21,6 +22,7 @@
 pub(crate) mod archive_repair;
 mod ask;
 mod auto_restore;
+pub(crate) mod consensus_task;
 mod context;
 mod decide;
 mod discovery;

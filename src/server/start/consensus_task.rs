@@ -8,14 +8,14 @@ use quorate_base::env::tasks::spawn_on;
 use quorate_node::{self as node, Ended, PeerPort, Progress, Running, Startup};
 use tokio::sync::{oneshot, watch};
 
-pub(super) struct ConsensusTask {
+pub(crate) struct ConsensusTask {
     halt: watch::Sender<bool>,
     started: oneshot::Receiver<Running>,
     ended: oneshot::Receiver<anyhow::Result<Ended>>,
 }
 
 impl ConsensusTask {
-    pub(super) fn start(
+    pub(crate) fn start(
         config: &Config,
         env: &Env,
         startup: Startup,
@@ -50,7 +50,7 @@ impl ConsensusTask {
     }
 
     /// Waits until consensus is running. Returns `None` if consensus ends first, on its own or because of `stop`.
-    pub(super) async fn running(&mut self, stop: &mut watch::Receiver<bool>) -> Option<Running> {
+    pub(crate) async fn running(&mut self, stop: &mut watch::Receiver<bool>) -> Option<Running> {
         tokio::select! {
             running = &mut self.started => return running.ok(),
             _ = stop.wait_for(|stop| *stop) => {}
@@ -60,12 +60,12 @@ impl ConsensusTask {
     }
 
     /// Asks consensus to hand over leadership and stop.
-    pub(super) fn halt(&self) {
+    pub(crate) fn halt(&self) {
         self.halt.send_replace(true);
     }
 
     /// Stops consensus if it still runs, and waits until the data directory is released.
-    pub(super) async fn end(self) -> anyhow::Result<Ended> {
+    pub(crate) async fn end(self) -> anyhow::Result<Ended> {
         self.halt();
         self.ended.await.context("the Raft thread has exited")?
     }
