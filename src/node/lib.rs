@@ -88,8 +88,8 @@ pub use handle::Node;
 pub use inspection::{Inspector, Observation, PendingInspections, Reporter};
 pub use leases::{LeaseOverview, LeaseSummary, Leases, TimeToLive};
 pub use lifecycle::{
-    ClusterExists, Ended, Pages, PeerPort, PodCheck, Progress, Running, StartMode, Startup,
-    disk_advice, run,
+    Candidate, Ended, Pages, PeerPort, PodCheck, Progress, Running, Startup, Wiring, disk_advice,
+    run,
 };
 pub use membership::{
     LostVote, Member, Membership, MoveFailure, REPLICAS_MAX, Reconfiguration, ReconfigureError,

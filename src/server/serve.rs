@@ -5,16 +5,14 @@ use super::ports::Ports;
 use super::report::Vitals;
 use super::serving::Serving;
 use crate::loops::raft_loop::RaftLoop;
-use crate::start::archive_repair;
-use crate::start::consensus_task::ConsensusTask;
-use crate::start::{DirectoryId, Recovery, Start, decide, revocations, stateful_set};
+use crate::start::{Asker, ConsensusTask, DirectoryId, Recovery, Start, Starter, revocations};
 use quorate_archive::{Bucket, Keys};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
 use quorate_base::env::tasks::TaskSet;
 use quorate_diagnosis::runs;
 use quorate_node::Deployment;
-use quorate_node::{self as node, ClusterExists, Ended, PeerPort, Running, StartMode, Startup};
+use quorate_node::{self as node, Ended, PeerPort, Running};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -53,11 +51,8 @@ pub async fn serve_with_snapshot(
 }
 
 enum Phase {
-    /// Decides how the member starts, and puts its first data in place. Holds another pod's rejection, if this pod has
-    /// just tried to found a cluster.
-    Inspect(Option<ClusterExists>),
-    /// Repairs the files, or checks that the member can vote and starts consensus.
-    Start(StartMode),
+    /// Decides how the member starts. Then repairs the files, or checks that the member can vote and starts consensus.
+    Start,
     Serve(ConsensusTask, Box<Running>),
     /// Waits until consensus has released the directory.
     Close(ConsensusTask),
@@ -94,9 +89,13 @@ pub(super) async fn member(
             keeps_revisions: recovery.keeps_revisions,
             env: &env,
             peer_env: &ports.peer_env,
+            asker: Asker::new(&config, ports.peer_env.network.clone()),
             progress: &vitals.progress,
             worker: env.threads.worker("start")?,
             stop,
+            raft_runtime: raft_loop.runtime.clone(),
+            certificates: &ports.certificates,
+            upgraded_ms: runs::upgraded_ms(&vitals.process.runs),
         },
         vitals: &vitals,
         ports: &ports,
@@ -137,23 +136,22 @@ struct Member<'a> {
     founders: Vec<Vec<String>>,
     /// Reads the archive's revocations, if the bucket was down at the first start.
     late_revocations: TaskSet<()>,
-    /// Why serving has ended, if that wasn't asked for.
+    /// Why starting or serving has ended, if that wasn't asked for.
     failure: Option<anyhow::Error>,
 }
 
 impl Member<'_> {
     async fn live(&mut self) -> anyhow::Result<()> {
-        let mut phase = Phase::Inspect(None);
+        let mut phase = Phase::Start;
         loop {
             phase = match phase {
-                Phase::Inspect(refused) => Box::pin(self.inspect(refused)).await?,
-                Phase::Start(mode) => self.start_consensus(mode).await?,
+                Phase::Start => Box::pin(self.start()).await?,
                 Phase::Serve(raft, running) => Box::pin(self.serve(raft, *running)).await?,
                 Phase::Close(raft) => self.close(raft).await?,
                 Phase::AwaitDirectory(id) => {
                     self.log_progress();
                     let returned = unless_stopped(&self.start, id.wait_for_return(&self.start));
-                    (returned.await?).map_or(Phase::Stopped, |()| Phase::Inspect(None))
+                    (returned.await?).map_or(Phase::Stopped, |()| Phase::Start)
                 }
                 Phase::Stopped => return Ok(()),
             };
@@ -177,44 +175,23 @@ impl Member<'_> {
         Ok(port)
     }
 
-    async fn inspect(&mut self, refused: Option<ClusterExists>) -> anyhow::Result<Phase> {
+    async fn start(&mut self) -> anyhow::Result<Phase> {
         self.log_progress();
-        let port = self.peer_port().await?;
-        let decided = Box::pin(decide(&self.start, self.peers.insert(port), refused));
-        let Some(mode) = unless_stopped(&self.start, decided).await? else {
-            return Ok(Phase::Stopped);
-        };
-        let (tls, late) = (&self.ports.certificates, &mut self.late_revocations);
-        let inherited = revocations::inherit(&self.start, &mode, tls, late);
-        let Some(founders) = unless_stopped(&self.start, Box::pin(inherited)).await? else {
-            return Ok(Phase::Stopped);
-        };
-        self.founders = founders;
-        Ok(Phase::Start(mode))
-    }
-
-    async fn start_consensus(&mut self, mode: StartMode) -> anyhow::Result<Phase> {
         let peers = self.peer_port().await?;
-        let start = &self.start;
-        let startup = Startup {
-            mode,
-            archive: archive_repair::source(start),
-            bucket_env: start.env.clone(),
-            likely_peers: stateful_set::likely_peers(start.config),
-            upgraded_ms: runs::upgraded_ms(&self.vitals.process.runs),
-            keeps_revisions: start.keeps_revisions,
-            stop: start.stop.clone(),
+        let mut starter = Starter::new(&self.start, &peers)?;
+        let decided = Box::pin(starter.run(&mut self.late_revocations));
+        let decided = unless_stopped(&self.start, decided).await;
+        let raft = starter.raft.take();
+        self.founders = std::mem::take(&mut starter.founders);
+        drop(starter);
+        let Some(mut raft) = raft else {
+            return decided.map(|_| Phase::Stopped);
         };
-        let progress = start.progress.clone();
-        let mut raft = ConsensusTask::start(
-            start.config,
-            start.peer_env,
-            startup,
-            peers.clone(),
-            progress,
-            self.raft_loop,
-        );
-        let Some(running) = raft.running(&mut start.stop.clone()).await else {
+        if let Err(error) = decided {
+            self.failure = Some(error);
+            raft.halt();
+        }
+        let Some(running) = raft.running(&mut self.start.stop.clone()).await else {
             self.peers = Some(peers);
             return Ok(Phase::Close(raft));
         };
@@ -265,7 +242,7 @@ impl Member<'_> {
         Ok(Phase::Close(raft))
     }
 
-    async fn close(&mut self, raft: ConsensusTask) -> anyhow::Result<Phase> {
+    async fn close(&mut self, mut raft: ConsensusTask) -> anyhow::Result<Phase> {
         let has_served = self.peers.is_none();
         let next = raft.end().await.and_then(|ended| self.after(ended));
         if let Err(error) = &next
@@ -295,8 +272,7 @@ impl Member<'_> {
             // While the directory is being deleted, missing files can first look like damage. If it is gone by now,
             // wait for it instead of starting again.
             (Ended::StartAgain(_), Some(id)) if is_gone() => Phase::AwaitDirectory(id),
-            (Ended::StartAgain(_), _) => Phase::Inspect(None),
-            (Ended::ClusterExists(refused), _) => Phase::Inspect(Some(refused)),
+            (Ended::StartAgain(_), _) => Phase::Start,
         })
     }
 }

@@ -5,8 +5,9 @@ use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::kv_client::KvClient;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use quorate_directory::start::{Needed, StartMode};
 use quorate_directory::{InitialCluster, NewCluster};
-use quorate_node::{self as node, Availability, Node, Progress, StartMode};
+use quorate_node::{self as node, Availability, Node, Progress};
 use quorate_store::state_machine::{Caller, Command as LogCommand};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -124,25 +125,31 @@ async fn liveness_check_fails_while_the_disk_hangs() {
     let (config, env) = (cluster.config(0), cluster.env(0));
     let (running, started) = oneshot::channel();
     let (stop, stopping) = watch::channel(false);
-    let progress = Progress::default();
+    let (candidate, stands) = oneshot::channel();
+    let founded = NewCluster::of(&InitialCluster::of(&config)).unwrap();
     let life = node::run(
         config.clone(),
         env.clone(),
         node::Startup {
             upgraded_ms: None,
             keeps_revisions: false,
-            mode: StartMode::Bootstrap(NewCluster::of(&InitialCluster::of(&config)).unwrap()),
+            mode: StartMode::Found(founded, Needed::Most),
             archive: None,
             bucket_env: env.clone(),
             likely_peers: Vec::new(),
+            pods: None,
+            progress: Progress::default(),
             stop: stopping.clone(),
+            halt: stopping,
         },
-        node::PeerPort::open(Vec::new()).0,
-        progress,
-        running,
-        stopping,
+        node::Wiring {
+            port: node::PeerPort::open(Vec::new()).0,
+            candidate,
+            running,
+        },
     );
     let life = tokio::spawn(life);
+    stands.await.unwrap().confirm().await;
     let running = started.await.unwrap();
     let node = Node::start(&running, tokio::sync::mpsc::channel(1).0, &config, &env).unwrap();
     let upkeep = node::Upkeep::new(node.clone(), &running, &config, &env).unwrap();

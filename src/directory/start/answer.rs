@@ -29,6 +29,13 @@ impl Answer {
         }
     }
 
+    /// Like [`Self::running`], but not in term 0. An initial member hasn't seen an election then, so its cluster doesn't
+    /// really exist.
+    pub fn founded(&self) -> Option<ClusterId> {
+        self.running()
+            .filter(|_| !matches!(self, Self::Running(_, 0)))
+    }
+
     pub fn running(&self) -> Option<ClusterId> {
         match self {
             Self::Running(cluster, _) => Some(*cluster),
@@ -69,7 +76,7 @@ pub struct TakeoverStatus {
     /// Identifies the new state, once it is complete.
     pub origin: Option<u64>,
     /// The SHA-256 of the member's ticket.
-    pub ticket_hash: Option<[u8; 32]>,
+    pub ticket_hash: [u8; 32],
 }
 
 #[cfg(test)]
@@ -82,8 +89,11 @@ mod tests {
         let parsed: Answer = serde_json::from_str(empty).unwrap();
         assert!(matches!(parsed, Answer::Empty(_)), "{parsed:?}");
         serde_json::from_slice::<Status>(&serde_json::to_vec(&parsed).unwrap()).unwrap();
-        let etcd = r#"{"cluster":18446744073709551615,"etcd":2,"end":[3,4],"origin":null,"ticket_hash":null}"#;
-        let parsed: Answer = serde_json::from_str(etcd).unwrap();
+        let hash = ["7"; 32].join(",");
+        let etcd = format!(
+            r#"{{"cluster":18446744073709551615,"etcd":2,"end":[3,4],"origin":null,"ticket_hash":[{hash}]}}"#
+        );
+        let parsed: Answer = serde_json::from_str(&etcd).unwrap();
         assert_eq!(serde_json::to_string(&parsed).unwrap(), etcd);
         let running = serde_json::to_vec(&Answer::Running(1, 2)).unwrap();
         assert_eq!(

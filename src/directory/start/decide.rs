@@ -16,11 +16,19 @@
 //! | nothing | | nobody | founds an empty cluster |
 //!
 //! [Staged](crate::staging) data moves into place with one rename, and the second row then applies. So one of the rows
-//! matches even after a kill. A founder doesn't vote until the [other founders](super::first_vote) have confirmed it.
+//! matches even after a kill. A member that founds or joins then has an ID, and is a candidate until its
+//! [first vote](super::first_vote):
+//!
+//! | the candidate | who must confirm it |
+//! |---|---|
+//! | joins | the leader |
+//! | was restored by hand, for three or more members | a majority, with itself |
+//! | is a pod | every other founder. If one rejects it, it starts over |
+//! | is any other founder | a majority, without itself |
 
 use super::facts::{Entry, Facts};
-use super::step::{Question, Row, Stage, Step};
-use super::{empty, join, pod, restore, takeover};
+use super::step::{Needed, Question, Row, Stage, StartMode, Step};
+use super::{empty, first_vote, join, pod, restore, takeover};
 use crate::data_dir::Contents;
 use crate::{Deployment, InitialCluster, NewCluster};
 use quorate_base::config::{AllowJoin, ClusterState};
@@ -39,17 +47,22 @@ pub fn decide(facts: &Facts<'_>) -> Step {
 
 fn rows(facts: &Facts<'_>) -> Row<Step> {
     let (directory, shown) = (&facts.directory, facts.config.data_dir.display());
+    if let Some(candidacy) = &facts.candidacy {
+        return first_vote::rows(facts, candidacy);
+    }
     if let Some(refusal) = &facts.refusal {
         return pod::after_refusal(facts, refusal);
     }
     Ok(match &directory.contents {
         Contents::Member { cluster, node } => {
             pod::is_in_same_cluster(facts, *cluster)?;
-            Step::Restart(*cluster, *node)
+            Step::Open(StartMode::Restart(*cluster, *node))
         }
-        Contents::Restored(Some(planned)) if directory.has_restored => Step::Found(planned.clone()),
+        Contents::Restored(Some(planned)) if directory.has_restored => {
+            found(facts, planned.clone())
+        }
         Contents::Restored(Some(restored)) => with_restored_data(facts, restored)?,
-        Contents::Restored(None) => Step::Found(NewCluster::of(&listed(facts, None)?.0)?),
+        Contents::Restored(None) => found(facts, NewCluster::of(&listed(facts, None)?.0)?),
         // Ignore `--initial-cluster-state existing` here, because members that were once added to the etcd cluster still
         // have that flag.
         Contents::Etcd if facts.config.take_over_etcd => {
@@ -99,8 +112,16 @@ fn without_data(facts: &Facts<'_>, incarnation: u64) -> Row<Step> {
     };
     Ok(match facts.snapshot {
         Some(_) => Step::Stage(Stage::Snapshot(new_cluster, archived)),
-        None => Step::Found(new_cluster),
+        None => found(facts, new_cluster),
     })
+}
+
+fn found(facts: &Facts<'_>, new_cluster: NewCluster) -> Step {
+    let needed = match Deployment::of(facts.config).founds_together() {
+        true => Needed::All,
+        false => Needed::Most,
+    };
+    Step::Open(StartMode::Found(new_cluster, needed))
 }
 
 /// A newcomer never founds an empty cluster.
@@ -108,7 +129,7 @@ fn as_newcomer(facts: &Facts<'_>, incarnation: u64) -> Row<Step> {
     nothing_is_misplaced(facts)?;
     let entry = facts.pass.entry.as_ref();
     let why = match entry.ok_or(Step::Ask(Question::Entry(incarnation)))? {
-        Entry::Admitted(joining) => return Ok(Step::Join(joining.clone())),
+        Entry::Admitted(joining) => return Ok(Step::Open(StartMode::Join(joining.clone()))),
         Entry::NotYet(why) => why,
         // This machine may have been a voter of a cluster that has lost all its data. The others then need it for the
         // restore.
@@ -142,8 +163,8 @@ fn with_restored_data(facts: &Facts<'_>, restored: &NewCluster) -> Row<Step> {
         && !Deployment::of(facts.config).founds_together()
         && !facts.directory.is_from_etcd;
     Ok(match is_by_hand && names.len() > 2 {
-        true => Step::FoundWithMajority(restored.clone()),
-        false => Step::Found(restored.clone()),
+        true => Step::Open(StartMode::Found(restored.clone(), Needed::Majority)),
+        false => found(facts, restored.clone()),
     })
 }
 

@@ -1,15 +1,18 @@
 //! What a starting member has learned, grouped by how long it stays valid.
 
+use super::agreement::Standing;
 use super::answer::{Answer, Status, TakeoverStatus};
 use super::plan::{Peer, Tip};
 use super::roll::Record;
-use super::step::{Joining, Question, Row, Step};
+use super::step::{Joining, Needed, Question, Row, Step};
 use crate::data_dir::Contents;
 use crate::{Deployment, InitialCluster};
 use quorate_archive::ArchiveLine;
 use quorate_base::config::Config;
-use quorate_base::types::Revision;
+use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_proto::peer::RosterResponse;
+use quorate_raft::MemberNode;
+use quorate_store::history::Fork;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -27,6 +30,8 @@ pub struct Facts<'a> {
     /// All times count from the first round.
     pub now: Duration,
     pub directory: Directory,
+    /// Set while this member has an ID, but may not vote yet.
+    pub candidacy: Option<Candidacy>,
     /// Why another pod has just rejected this pod's new cluster.
     pub refusal: Option<String>,
     /// The other members' last answers.
@@ -53,6 +58,20 @@ pub struct Directory {
     pub lower_pods: Vec<Peer>,
 }
 
+#[cfg(test)]
+impl Directory {
+    pub(super) fn holding(contents: Contents) -> Self {
+        Self {
+            contents,
+            can_restore: false,
+            has_restored: false,
+            is_from_etcd: false,
+            is_newcomer: false,
+            lower_pods: Vec::new(),
+        }
+    }
+}
+
 /// Who the members are. That is costly to ask, and stays valid until a step ends the pass.
 #[derive(Default)]
 pub struct Pass {
@@ -76,6 +95,7 @@ pub struct Round {
     pub began: Duration,
     pub has_answers: bool,
     pub has_answers_after_tip: bool,
+    pub has_late_claim: bool,
     pub has_notices: bool,
     pub is_archive_due: bool,
     pub has_timelines: Option<bool>,
@@ -103,6 +123,31 @@ pub struct Restore {
     /// Whether this round has brought the restore closer, and when a round last has.
     pub has_progressed: bool,
     pub last_progress: Duration,
+}
+
+/// What the last call to another member has shown.
+#[derive(Clone)]
+pub enum Reply {
+    /// It has durably recorded this directory's incarnation. A founder also has the same data.
+    Confirms,
+    /// It has restored the same backup. The fork describes any writes that it has from after the restore.
+    SameBackup(Standing, Option<Box<Fork>>),
+    /// It has the same data, but from a kind of restore for which a majority isn't enough.
+    NeedsMost,
+    /// It can't form a cluster with this directory, for this reason.
+    Refuses(String),
+    /// It is a pod that belongs to another cluster, and gave this response.
+    HasCluster(String),
+    Absent(String),
+}
+
+pub struct Candidacy {
+    pub cluster: ClusterId,
+    pub me: NodeId,
+    pub members: BTreeMap<NodeId, MemberNode>,
+    pub needed: Needed,
+    pub replies: BTreeMap<NodeId, Reply>,
+    pub own: Standing,
 }
 
 /// A StatefulSet, as Kubernetes and the other pods describe it.
@@ -165,6 +210,7 @@ impl<'a> Facts<'a> {
             snapshot,
             now: Duration::ZERO,
             directory,
+            candidacy: None,
             refusal: None,
             answers: Vec::new(),
             restore: Restore::default(),
@@ -179,6 +225,9 @@ impl<'a> Facts<'a> {
 
     /// What this member tells the others.
     pub fn answer(&self) -> Answer {
+        if let Some(candidacy) = &self.candidacy {
+            return Answer::Starting(candidacy.cluster);
+        }
         let status = self.restore.status.as_ref();
         match (self.etcd, status.filter(|_| !self.restore.is_archive_empty)) {
             (Some(status), _) => Answer::Etcd(status),

@@ -1,7 +1,10 @@
-//! Prevents a double vote at the first start of an initial member.
+//! The rows of a candidate: a member that has an ID, but has never voted. They prevent a double vote.
 //!
-//! A data directory that was never bootstrapped may belong to a member that voted earlier and then lost its disk. So
-//! the member first asks the other initial members. If one knows its id with a different incarnation, the start fails.
+//! A member that joins *claims* its ID: an entry in the cluster's log binds the ID to this data directory. So if two
+//! directories have the same flags, or one replaces a lost one, only the first ever takes part.
+//!
+//! A founder has no log to claim its ID in, although it may have voted earlier and then lost its disk. So it first asks
+//! the other initial members. If one knows its ID with a different incarnation, the start fails.
 //!
 //! The number of responses must be a majority of all initial members, *not counting the asker* (or all the others, in a
 //! cluster of one or two). Before any earlier directory of this member could vote, the same number of members had to
@@ -17,97 +20,51 @@
 //! lists contain the first pod, so only one of them can form a cluster. A pod that gives up asks to join
 //! instead.
 
-use super::agreement::{self, Standing, Standings, Step};
+use super::agreement::{self, Standings};
+use super::facts::{Candidacy, Facts, Reply};
+use super::step::{Move, Needed, Question, Row, Stage, Step};
 use crate::keep_own_setting;
 use quorate_base::config::Config;
 use quorate_base::types::NodeId;
-use quorate_raft::{MemberNode, RestoreAttempt};
 use quorate_store::history::Fork;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Who must confirm a first start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needed {
-    /// A majority that includes this member, after a restore by hand.
-    Majority,
-    /// A majority without this member.
-    Most,
-    All,
-}
+/// The pause between two rounds of a restore by hand. Other candidates decide again as soon as a member replies.
+const PAUSE: Duration = Duration::from_millis(50);
 
-/// What the last call to another initial member has shown.
-#[derive(Clone)]
-pub enum Reply {
-    /// It has durably recorded this directory's incarnation, and has the same data.
-    Confirms,
-    /// Its leader has admitted this member as the latecomer of a restore.
-    Admits,
-    /// It has restored the same backup. The fork describes any writes that it has from after the restore.
-    SameBackup(Standing, Option<Box<Fork>>),
-    /// It has the same data, but from a kind of restore for which a majority isn't enough.
-    NeedsMost,
-    /// It can't form a cluster with this directory, for this reason.
-    Refuses(String),
-    /// It is a pod that belongs to another cluster, and gave this response.
-    HasCluster(String),
-    Absent(String),
-}
-
-pub struct Founders<'a> {
-    pub config: &'a Config,
-    pub me: NodeId,
-    pub members: &'a BTreeMap<NodeId, MemberNode>,
-    pub needed: Needed,
-    pub replies: BTreeMap<NodeId, Reply>,
-    pub own: Standing,
-    /// How long the verdict has been [`Verdict::Linger`].
-    pub waited: Duration,
-    /// Whether this member has just tried in vain to join as a latecomer.
-    pub has_claimed: bool,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
-    Vote,
-    /// Start again with [`Needed::Most`].
-    AskMost,
-    /// Propose an attempt in this round, with these members' incarnations.
-    Propose(u64, BTreeMap<NodeId, u64>),
-    Support(RestoreAttempt),
-    /// Join the attempt, and vote.
-    Join(RestoreAttempt),
-    /// Try to join as a latecomer.
-    Claim,
-    /// A majority is there, and the others get a moment to arrive.
-    Linger,
-    Wait(String),
-    /// Give up, and ask to join this pod's cluster.
-    Yield(NodeId, String),
-    Fail(String),
-}
-
-pub fn decide(founders: &Founders<'_>) -> Verdict {
-    let size = founders.members.len();
-    let needed = match founders.needed {
-        Needed::Majority => return founders.agree(),
+pub(super) fn rows(facts: &Facts<'_>, candidacy: &Candidacy) -> Row<Step> {
+    // The other members of its attempt have recorded its incarnation.
+    if candidacy.own.has_joined && candidacy.needed != Needed::Leader {
+        return Ok(Step::Vote);
+    }
+    if !facts.round.has_answers {
+        return Err(Step::Ask(Question::Confirmations));
+    }
+    let size = candidacy.members.len();
+    let needed = match candidacy.needed {
+        Needed::Leader => 1,
+        Needed::Majority => return Ok(candidacy.agree(facts)),
         Needed::Most => (size / 2 + 1).min(size - 1),
         Needed::All => size - 1,
     };
     let mut confirmed = 0;
-    for (node, reply) in &founders.replies {
+    for (node, reply) in &candidacy.replies {
         match reply {
-            Reply::Admits => return Verdict::Vote,
-            Reply::Refuses(why) => return Verdict::Fail(why.clone()),
-            Reply::HasCluster(response) => return Verdict::Yield(*node, response.clone()),
+            Reply::Refuses(why) => return Ok(Step::Fail(why.clone())),
+            Reply::HasCluster(response) => {
+                let pod = &candidacy.members[node].name;
+                return Ok(Step::Yield(format!(
+                    "{pod} is not bootstrapping the same cluster: {response}"
+                )));
+            }
             Reply::Confirms => confirmed += 1,
             Reply::SameBackup(..) | Reply::NeedsMost | Reply::Absent(_) => {}
         }
     }
     if confirmed >= needed {
-        return Verdict::Vote;
+        return Ok(Step::Vote);
     }
-    let missing = founders.missing();
+    let missing = candidacy.missing();
     // Match on the text, because the library has no error type for a response that isn't HTTP/2 or gRPC.
     let is_garbled = |why: &str| {
         why.contains("frame with invalid size") || why.contains("invalid compression flag")
@@ -116,45 +73,57 @@ pub fn decide(founders: &Founders<'_>) -> Verdict {
         true => ". That is no member's response: a proxy between members must pass TCP through",
         false => "",
     };
-    Verdict::Wait(format!(
-        "first start: {confirmed} of {needed} other initial members have responded; waiting for {missing}{hint}"
-    ))
+    let reason = match candidacy.needed {
+        Needed::Leader => "joining: waiting for a leader to confirm this member".to_owned(),
+        _ => format!(
+            "first start: {confirmed} of {needed} other initial members have responded; waiting for {missing}{hint}"
+        ),
+    };
+    Ok(Step::wait(reason, Duration::ZERO))
 }
 
-impl Founders<'_> {
-    /// The verdict after a restore by hand. It fails once at least half of the members refuse.
-    fn agree(&self) -> Verdict {
+impl Candidacy {
+    /// The step after a restore by hand. It fails once at least half of the members refuse.
+    ///
+    /// The pass lasts only while a majority is there, and gives the other members a moment to arrive.
+    fn agree(&self, facts: &Facts<'_>) -> Step {
         let (size, mut all) = (
             self.members.len(),
             Standings::from([(self.me, self.own.clone())]),
         );
-        let mut refusals = Vec::new();
+        let (mut refusals, take) = (Vec::new(), |it| Step::Stage(Stage::Candidate(it)));
         for (node, reply) in &self.replies {
             match reply {
                 Reply::SameBackup(standing, _) => drop(all.insert(*node, standing.clone())),
-                Reply::NeedsMost => return Verdict::AskMost,
+                Reply::NeedsMost => return take(Move::AskMost),
                 Reply::Refuses(why) => refusals.push(why),
                 _ => {}
             }
         }
         let undecided = all.values().filter(|it| !it.has_joined).count();
-        match agreement::decide(self.me, &all, size, self.waited) {
-            Step::Propose { round, founders } => Verdict::Propose(round, founders),
-            Step::Support(attempt) => Verdict::Support(attempt),
-            Step::Join(attempt) => Verdict::Join(attempt),
-            Step::AwaitChoice(node) => match self.replies.get(&node) {
-                Some(Reply::SameBackup(_, Some(fork))) => Verdict::Wait(self.choice(node, fork)),
-                _ => Verdict::Linger,
+        match agreement::decide(self.me, &all, size, facts.since(facts.pass.began)) {
+            agreement::Step::Propose { round, founders } => take(Move::Propose(round, founders)),
+            agreement::Step::Support(attempt) => take(Move::Support(attempt)),
+            agreement::Step::Join(attempt) => take(Move::Join(attempt)),
+            agreement::Step::AwaitChoice(node) => match self.replies.get(&node) {
+                Some(Reply::SameBackup(_, Some(fork))) => {
+                    Step::retry(self.choice(facts.config, node, fork), PAUSE)
+                }
+                _ => Step::wait("", PAUSE),
             },
-            Step::Wait if undecided > size / 2 => Verdict::Linger,
-            Step::Wait if undecided < all.len() && !self.has_claimed => Verdict::Claim,
-            Step::Wait => match refusals.get(size - size / 2 - 1) {
-                Some(why) => Verdict::Fail((*why).clone()),
-                None => Verdict::Wait(format!(
-                    "first start: {} of {size} members must restore this backup; waiting for {}",
-                    size / 2 + 1,
-                    self.missing()
-                )),
+            agreement::Step::Wait if undecided > size / 2 => Step::wait("", PAUSE),
+            agreement::Step::Wait if undecided < all.len() && !facts.round.has_late_claim => {
+                Step::Ask(Question::LateClaim)
+            }
+            agreement::Step::Wait => match refusals.get(size - size / 2 - 1) {
+                Some(why) => Step::Fail((*why).clone()),
+                None => {
+                    let (majority, missing) = (size / 2 + 1, self.missing());
+                    let reason = format!(
+                        "first start: {majority} of {size} members must restore this backup; waiting for {missing}"
+                    );
+                    Step::retry(reason, PAUSE)
+                }
             },
         }
     }
@@ -174,13 +143,13 @@ impl Founders<'_> {
         Vec::from_iter(missing).join(", ")
     }
 
-    fn choice(&self, node: NodeId, fork: &Fork) -> String {
+    fn choice(&self, config: &Config, node: NodeId, fork: &Fork) -> String {
         format!(
             "first start: {name} has writes from after this same restore, and a new cluster would lose them: {}. To keep them, stop \
              the restored members, start {name} with --force-new-cluster, and add the others again with empty data directories. \
              To lose them, add {} on the restored members",
             fork.explain("this member", &self.place(node)),
-            keep_own_setting(self.config, fork.theirs.code()),
+            keep_own_setting(config, fork.theirs.code()),
             name = self.members[&node].name
         )
     }
@@ -188,7 +157,11 @@ impl Founders<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::agreement::Standing;
+    use super::super::facts::Directory;
     use super::*;
+    use crate::data_dir::Contents;
+    use quorate_raft::MemberNode;
 
     #[test]
     fn progress_names_each_missing_member_with_its_url_and_error() {
@@ -200,10 +173,10 @@ mod tests {
             };
             (number, node)
         };
-        let founders = Founders {
-            config: &Config::default(),
+        let candidacy = Candidacy {
+            cluster: 7,
             me: 1,
-            members: &(1..=3).map(member).collect(),
+            members: (1..=3).map(member).collect(),
             needed: Needed::Most,
             replies: [
                 (2, Reply::Absent("connection refused".to_owned())),
@@ -211,11 +184,20 @@ mod tests {
             ]
             .into(),
             own: Standing::default(),
-            waited: Duration::ZERO,
-            has_claimed: false,
         };
+        let config = Config::default();
+        let mut facts = Facts::new(
+            &config,
+            None,
+            Directory::holding(Contents::Nothing { incarnation: 0 }),
+        );
+        facts.round.has_answers = true;
         let expected = "first start: 1 of 2 other initial members have responded; waiting for n2 at \
                         http://10.0.0.2:2380 (connection refused)";
-        assert_eq!(decide(&founders), Verdict::Wait(expected.to_owned()));
+        let step = rows(&facts, &candidacy);
+        assert!(
+            matches!(&step, Ok(Step::Wait(it)) if it.reason == expected),
+            "{step:?}"
+        );
     }
 }

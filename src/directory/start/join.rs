@@ -1,7 +1,7 @@
 //! Finds this member in a running cluster, by its peer URLs.
 
 use super::facts::Facts;
-use super::step::{Joining, Question, Row, Step};
+use super::step::{Joining, Question, Row, StartMode, Step};
 use crate::InitialCluster;
 use anyhow::{Context, anyhow, bail};
 use quorate_base::config::ClusterState;
@@ -35,11 +35,8 @@ pub(super) fn if_running(
     let errors = match &facts.round.roster {
         None => return Err(Step::Ask(Question::Roster(initial.clone()))),
         Some(Ok(roster)) => {
-            return Err(Step::Join(find_itself(
-                initial,
-                facts.has_fixed_list(),
-                roster.clone(),
-            )?));
+            let joining = find_itself(initial, facts.has_fixed_list(), roster.clone())?;
+            return Err(Step::Open(StartMode::Join(joining)));
         }
         Some(Err(errors)) => errors,
     };
@@ -94,7 +91,7 @@ fn find_itself(
     is_exact: bool,
     roster: peer::RosterResponse,
 ) -> anyhow::Result<Joining> {
-    let members: Vec<Member> = roster.members.into_iter().map(Into::into).collect();
+    let members: Vec<Member> = roster.members.iter().cloned().map(Into::into).collect();
     if is_exact {
         check_flags(initial, &members)
             .map_err(|error| anyhow!("{error}; {}", advice(initial, &members)))?;
@@ -104,11 +101,7 @@ fn find_itself(
         .iter()
         .find(|member| sorted(&member.peer_urls) == own);
     let node = node.with_context(|| format!("{:?} is not in the cluster", initial.name))?;
-    Ok(Joining {
-        cluster: roster.cluster_id,
-        node: node.id,
-        members,
-    })
+    Ok(Joining::of(roster, node.id))
 }
 
 /// What would make the flags match the cluster.

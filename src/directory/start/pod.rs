@@ -1,8 +1,6 @@
 //! The rows of a StatefulSet's pod. It joins the existing cluster, or founds one with all the other desired pods.
 
-use super::answer::Answer;
 use super::facts::{Admission, Facts, Set};
-use super::plan::Peer;
 use super::step::{Question, Row, Stage, Step};
 use crate::InitialCluster;
 use crate::data_dir::Contents;
@@ -61,21 +59,13 @@ fn state_of(set: &Set) -> Result<ClusterState, String> {
     Err(reason.to_owned())
 }
 
-/// In term 0, an initial member hasn't seen an election yet, so its cluster doesn't really exist.
-fn founded((peer, answer): &(Peer, Answer)) -> Option<(&Peer, ClusterId)> {
-    match answer {
-        Answer::Running(cluster, 1..) => Some((peer, *cluster)),
-        _ => None,
-    }
-}
-
 /// Waits while a pod with a lower ordinal belongs to another cluster. That happens if the first pod's volume was
 /// deleted while the set was scaled down. Without this wait, the returning members would form a second cluster.
 pub(super) fn is_in_same_cluster(facts: &Facts<'_>, own: ClusterId) -> Row<()> {
     let mut clusters = facts
         .answers_of(&facts.directory.lower_pods, &[])?
         .iter()
-        .filter_map(founded);
+        .filter_map(|(pod, answer)| Some((pod, answer.founded()?)));
     let Some((pod, theirs)) = clusters.find(|it| it.1 != own) else {
         return Ok(());
     };
@@ -105,8 +95,7 @@ pub(super) fn after_refusal(facts: &Facts<'_>, refusal: &str) -> Row<Step> {
         && facts
             .answers_of(&set.others, &set.others)?
             .iter()
-            .find_map(founded)
-            .is_some()
+            .any(|it| it.1.founded().is_some())
     {
         return Ok(Step::Stage(match is_restored {
             true => Stage::DiscardSnapshot,
@@ -124,6 +113,7 @@ pub(super) fn after_refusal(facts: &Facts<'_>, refusal: &str) -> Row<Step> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::plan::Peer;
     use super::*;
 
     fn next(

@@ -4,7 +4,9 @@ use super::answer::Status;
 use super::plan::{Peer, Plan, Tip};
 use crate::{InitialCluster, NewCluster};
 use quorate_base::types::{ClusterId, NodeId, Revision};
-use quorate_raft::Member;
+use quorate_proto::peer::RosterResponse;
+use quorate_raft::{MemberNode, RestoreAttempt};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[derive(Debug)]
@@ -15,12 +17,31 @@ pub enum Step {
     Wait(Wait),
     /// Change the directory or what this member tells the others, and begin a new round.
     Stage(Stage),
-    Restart(ClusterId, NodeId),
-    Found(NewCluster),
-    /// Like `Found`, but a majority of the initial members is enough.
-    FoundWithMajority(NewCluster),
-    Join(Joining),
+    /// Take an ID, and open the data directory. A member that has never voted then becomes a candidate.
+    Open(StartMode),
+    /// Let the candidate start Raft.
+    Vote,
+    /// Close the data directory, because another pod has rejected the candidate for this reason.
+    Yield(String),
     Fail(String),
+}
+
+#[derive(Clone, Debug)]
+pub enum StartMode {
+    Restart(ClusterId, NodeId),
+    Found(NewCluster, Needed),
+    Join(Joining),
+}
+
+/// Who must confirm a first start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Needed {
+    Leader,
+    /// A majority that includes this member, after a restore by hand.
+    Majority,
+    /// A majority without this member.
+    Most,
+    All,
 }
 
 /// A row either has a result for the rows below it, or decides the step.
@@ -54,6 +75,10 @@ pub enum Question {
     Archive(Vec<Peer>),
     /// `etcd`, for a takeover that founds this cluster.
     Etcd(NewCluster),
+    /// `candidacy.replies`. It takes a moment unless a member has just replied.
+    Confirmations,
+    /// `candidacy.replies` again, after trying to join a restore as a latecomer.
+    LateClaim,
 }
 
 #[derive(Debug)]
@@ -84,6 +109,18 @@ pub enum Stage {
     /// Copy the converted data that has this origin.
     Copy(Peer, u64),
     InstallEtcd,
+    Candidate(Move),
+}
+
+/// How a candidate takes part in a restore by hand.
+#[derive(Debug)]
+pub enum Move {
+    /// Ask again, with [`Needed::Most`].
+    AskMost,
+    /// Propose an attempt in this round, with these members' incarnations.
+    Propose(u64, BTreeMap<NodeId, u64>),
+    Support(RestoreAttempt),
+    Join(RestoreAttempt),
 }
 
 #[derive(Debug, Default)]
@@ -106,7 +143,52 @@ pub struct Joining {
     pub cluster: ClusterId,
     pub node: NodeId,
     /// The members, as reported by the leader.
-    pub members: Vec<Member>,
+    pub members: BTreeMap<NodeId, MemberNode>,
+}
+
+impl StartMode {
+    pub fn identity(&self) -> (ClusterId, NodeId) {
+        match self {
+            Self::Restart(cluster, node) => (*cluster, *node),
+            Self::Found(new, _) => (new.cluster, new.node),
+            Self::Join(joining) => (joining.cluster, joining.node),
+        }
+    }
+
+    /// The members that are known before the membership can be read from the log.
+    pub fn members(&self) -> BTreeMap<NodeId, MemberNode> {
+        match self {
+            Self::Restart(..) => BTreeMap::new(),
+            Self::Found(new, _) => new.members.clone(),
+            Self::Join(joining) => joining.members.clone(),
+        }
+    }
+
+    /// Who must confirm this member before its first vote.
+    pub fn needed(&self) -> Option<Needed> {
+        match self {
+            Self::Restart(..) => None,
+            Self::Found(_, needed) => Some(*needed),
+            Self::Join(_) => Some(Needed::Leader),
+        }
+    }
+}
+
+impl Joining {
+    pub fn of(roster: RosterResponse, node: NodeId) -> Self {
+        let members = roster.members.into_iter().map(|it| {
+            let member = MemberNode {
+                peer_urls: it.peer_urls,
+                ..MemberNode::default()
+            };
+            (it.id, member)
+        });
+        Self {
+            cluster: roster.cluster_id,
+            node,
+            members: members.collect(),
+        }
+    }
 }
 
 impl Step {

@@ -38,10 +38,7 @@ pub(super) fn take_over(facts: &Facts<'_>, new_cluster: NewCluster) -> Row<Step>
             Some(Answer::Etcd(theirs)) => {
                 check(peer, theirs, &mine)?;
                 met.push((id, peer, theirs));
-                if theirs.ticket_hash.is_some() {
-                    continue;
-                }
-                "it cannot prove that it is a member: upgrade it"
+                continue;
             }
             // That member has already finished the takeover, so it must have seen that all members have the data.
             Some(Answer::Starting(cluster) | Answer::Running(cluster, _))
@@ -49,7 +46,7 @@ pub(super) fn take_over(facts: &Facts<'_>, new_cluster: NewCluster) -> Row<Step>
             {
                 return Ok(Step::Stage(Stage::InstallEtcd));
             }
-            Some(Answer::Silent(why)) => why,
+            Some(Answer::Silent(why)) => why.as_str(),
             _ => "it is not taking over from etcd",
         };
         missing.push(format!("{peer} ({why})"));

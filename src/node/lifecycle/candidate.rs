@@ -1,15 +1,14 @@
-//! Asks the other initial members until [`first_vote::decide`] lets this one vote.
+//! The calls that a member makes before its first vote. `src/directory/start/first_vote.rs` decides on their replies.
 
-use super::first_calls::{check_origin, longer};
-use super::join::claim_late;
-use super::progress::Progress;
-use anyhow::bail;
-use futures_util::future::try_join_all;
+use super::join::{check_origin, claim_and_join, claim_late};
+use super::peers::Peers;
+use super::start_mode::Startup;
+use anyhow::{Context, ensure};
 use quorate_base::config::Config;
 use quorate_base::env::Randomness;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::{HexId, NodeId};
-use quorate_directory::start::Standing;
-use quorate_directory::start::first_vote::{self, Founders, Needed, Reply, Verdict};
+use quorate_directory::start::{Candidacy, Move, Needed, Reply, Standing};
 use quorate_proto::peer;
 use quorate_raft::{
     Links, MemberNode, Pins, REMOVED, Rejection, RestoreAttempt, Seen, account_in, ask,
@@ -17,12 +16,20 @@ use quorate_raft::{
 };
 use quorate_store::history::{Fork, rules};
 use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::runtime::Handle;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
 
 /// The pause between two calls to a member.
 const RETRY: Duration = Duration::from_millis(50);
+/// Minimum timeout of a call. It is generous because no round trip has been measured yet, and the peers write the
+/// member's identity to disk before they respond.
+const TIME_LIMIT_MIN: Duration = Duration::from_secs(2);
+/// The upper bound for a timeout that doubles after each attempt.
+const TIME_LIMIT_MAX: Duration = Duration::from_secs(10);
 
 const NO_LEADER: &str =
     "its restore began without this member, and has no leader that could admit it";
@@ -31,155 +38,180 @@ const WAS_ADDED: &str = "its cluster is running, and has added this member: rest
 const STILL_RUNNING: &str =
     "; it still runs with other data, so restore it too, or replace this member";
 
-/// A pod cannot bootstrap a cluster, because another pod belongs to one or is bootstrapping a different one. Nothing has
-/// been written to the log.
-#[derive(Debug, thiserror::Error)]
-#[error("{pod} is not bootstrapping the same cluster: {response}")]
-pub struct ClusterExists {
-    pod: String,
-    response: String,
-}
-
 type Replies = BTreeMap<NodeId, Reply>;
 
-pub(super) struct FirstStart<'a> {
-    pub(super) members: &'a BTreeMap<NodeId, MemberNode>,
-    pub(super) links: &'a Links,
-    pub(super) pins: &'a Pins,
-    pub(super) randomness: &'a dyn Randomness,
-    pub(super) progress: &'a Progress,
-    pub(super) time_limit: Duration,
-    pub(super) config: &'a Config,
+/// A member whose files are open, and that doesn't start Raft until [`Self::confirm`] is called.
+pub struct Candidate {
+    calls: Arc<Calls>,
+    needed: Needed,
+    /// Raft's runtime. The calls run there, because consensus keeps their connections.
+    runtime: Handle,
+    randomness: Arc<dyn Randomness>,
+    /// Each member has its own task, so that a silent member doesn't delay the rest.
+    polls: TaskSet<()>,
+    replies: watch::Sender<Replies>,
+    seen: watch::Receiver<Replies>,
+    confirmed: oneshot::Sender<()>,
 }
 
-impl FirstStart<'_> {
-    /// Returns once this member can vote. A pod that must join another cluster fails with [`ClusterExists`].
-    pub(super) async fn run(&self, mut needed: Needed) -> anyhow::Result<()> {
-        let others = self.members.keys().filter(|it| **it != self.pins.me().node);
-        let others = Vec::from_iter(others.copied());
-        let mut may_vote = self.pins.attempt().is_some();
-        while !may_vote {
-            let unasked = |node: &NodeId| (*node, Reply::Absent("not contacted yet".to_owned()));
-            let replies = watch::Sender::new(Replies::from_iter(others.iter().map(unasked)));
-            // Each member has its own polls, so that a silent member doesn't delay the rest.
-            let polls = try_join_all(others.iter().map(|node| self.poll(*node, needed, &replies)));
-            may_vote = tokio::select! {
-                biased;
-                may_vote = self.follow(needed, replies.subscribe()) => may_vote?,
-                Err(error) = polls => return Err(error),
-            };
-            self.pins.set_may_found(false);
-            needed = Needed::Most;
+/// Sends a [`Candidate`] to the loop of the start, and waits until that confirms it.
+pub(super) async fn stand(
+    (config, startup): (&Config, &Startup),
+    Peers { links, pins }: &Peers,
+    needed: Needed,
+    to_loop: oneshot::Sender<Candidate>,
+) -> anyhow::Result<()> {
+    let (members, me) = (startup.mode.members(), pins.me().node);
+    let is_dialable =
+        |(node, member): (&NodeId, &MemberNode)| *node != me && links.to(*node, member).is_ok();
+    ensure!(
+        needed != Needed::Leader || members.iter().any(is_dialable),
+        "no other member has a peer URL that can be dialed"
+    );
+    let calls = Calls {
+        members,
+        links: links.clone(),
+        pins: pins.clone(),
+        time_limit: config.election_timeout.max(TIME_LIMIT_MIN),
+        given_up: config.keep_own_data.clone(),
+    };
+    let ((confirmed, confirmation), (replies, seen)) =
+        (oneshot::channel(), watch::channel(Replies::new()));
+    let mut candidate = Candidate {
+        calls: Arc::new(calls),
+        needed,
+        runtime: Handle::current(),
+        randomness: startup.bucket_env.randomness.clone(),
+        polls: TaskSet::new(),
+        replies,
+        seen,
+        confirmed,
+    };
+    candidate.start_polls();
+    if to_loop.send(candidate).is_err() || confirmation.await.is_err() {
+        // The loop has given up, and is about to stop this task.
+        pending::<()>().await;
+    }
+    Ok(())
+}
+
+impl Candidate {
+    fn start_polls(&mut self) {
+        let me = self.calls.pins.me().node;
+        let others = self.calls.members.keys().filter(|it| **it != me);
+        let unasked = |node: &NodeId| (*node, Reply::Absent("not contacted yet".to_owned()));
+        self.replies
+            .send_replace(others.clone().map(unasked).collect());
+        for node in others {
+            let poll = (self.calls.clone()).poll(*node, self.needed, self.replies.clone());
+            self.polls.spawn_on(poll, &self.runtime);
         }
-        self.pins.set_may_found(false);
+    }
+
+    /// What is known so far.
+    pub fn candidacy(&self) -> Candidacy {
+        let pins = &self.calls.pins;
+        Candidacy {
+            cluster: pins.me().cluster,
+            me: pins.me().node,
+            members: self.calls.members.clone(),
+            needed: self.needed,
+            replies: self.seen.borrow().clone(),
+            own: Standing {
+                has_joined: pins.attempt().is_some(),
+                ..standing(pins.restore_status())
+            },
+        }
+    }
+
+    /// Waits a moment, unless a member has replied since the last time.
+    pub async fn next_reply(&mut self) {
+        timeout(RETRY, self.seen.changed()).await.ok();
+    }
+
+    /// Tries to join a restore as a latecomer. The result's replies say why that has failed.
+    pub async fn claim_late(&self) -> anyhow::Result<Candidacy> {
+        let (calls, mut replies) = (self.calls.clone(), self.seen.borrow().clone());
+        let claims = async move {
+            for (node, reply) in &mut replies {
+                if matches!(reply, Reply::SameBackup(it, _) if it.has_joined) {
+                    *reply = calls
+                        .claim_late(*node, calls.time_limit)
+                        .await
+                        .unwrap_or_else(|it| refusal(&it));
+                }
+                if matches!(reply, Reply::Confirms) {
+                    break;
+                }
+            }
+            replies
+        };
+        let mut task = TaskSet::new();
+        task.spawn_on(claims, &self.runtime);
+        let replies = task.join_next().await.context("the claim was lost")??;
+        Ok(Candidacy {
+            replies,
+            ..self.candidacy()
+        })
+    }
+
+    pub async fn take(&mut self, step: Move) -> anyhow::Result<()> {
+        let pins = self.calls.pins.clone();
+        match step {
+            Move::AskMost => {
+                self.polls.shutdown().await;
+                pins.set_may_found(false);
+                self.needed = Needed::Most;
+                self.start_polls();
+            }
+            Move::Propose(round, founders) => {
+                let latecomers = self.calls.members.keys().map(|node| (*node, 0));
+                let attempt = RestoreAttempt {
+                    round,
+                    id: self.randomness.next_u64().max(1),
+                    origin: pins.origin(),
+                    members: latecomers.chain(founders).collect(),
+                };
+                pins.support(attempt).await?;
+            }
+            Move::Support(attempt) => pins.support(attempt).await?,
+            Move::Join(attempt) => pins.join(attempt).await?,
+        }
         Ok(())
     }
 
-    /// Carries out the verdicts. Returns false if a majority turns out not to be enough.
-    async fn follow(
-        &self,
-        needed: Needed,
-        mut replies: watch::Receiver<Replies>,
-    ) -> anyhow::Result<bool> {
-        let mut since = Instant::now();
-        loop {
-            let mut founders = Founders {
-                config: self.config,
-                me: self.pins.me().node,
-                members: self.members,
-                needed,
-                replies: replies.borrow_and_update().clone(),
-                own: standing(self.pins.restore_status()),
-                waited: since.elapsed(),
-                has_claimed: false,
-            };
-            let mut verdict = first_vote::decide(&founders);
-            if verdict == Verdict::Claim && !self.claim(&mut founders.replies).await {
-                founders.has_claimed = true;
-                verdict = first_vote::decide(&founders);
-            }
-            let lingers = verdict == Verdict::Linger;
-            match verdict {
-                Verdict::Vote => return Ok(true),
-                Verdict::AskMost => return Ok(false),
-                Verdict::Propose(round, founders) => {
-                    self.pins.support(self.proposal(round, founders)).await?;
-                }
-                Verdict::Support(attempt) => self.pins.support(attempt).await?,
-                Verdict::Join(attempt) => self.pins.join(attempt).await?,
-                Verdict::Claim | Verdict::Linger => {}
-                Verdict::Wait(reason) => self.progress.set_stage(&reason),
-                Verdict::Yield(node, response) => {
-                    let pod = self.members[&node].name.clone();
-                    return Err(ClusterExists { pod, response }.into());
-                }
-                Verdict::Fail(why) => bail!("{why}"),
-            }
-            if !lingers {
-                since = Instant::now();
-            }
-            if needed != Needed::Majority {
-                replies.changed().await?;
-            } else if let Some(attempt) = self.pins.attempt() {
-                tracing::info!(attempt = %HexId(attempt.id), "joined the restored cluster");
-                return Ok(true);
-            } else {
-                sleep(RETRY).await;
-            }
+    pub async fn confirm(mut self) {
+        self.polls.shutdown().await;
+        if let (Needed::Majority, Some(attempt)) = (self.needed, self.calls.pins.attempt()) {
+            tracing::info!(attempt = %HexId(attempt.id), "joined the restored cluster");
         }
+        // This fails only if the member is stopping.
+        self.confirmed.send(()).ok();
     }
+}
 
-    fn proposal(&self, round: u64, founders: BTreeMap<NodeId, u64>) -> RestoreAttempt {
-        RestoreAttempt {
-            round,
-            id: self.randomness.next_u64().max(1),
-            origin: self.pins.origin(),
-            members: self
-                .members
-                .keys()
-                .map(|node| (*node, 0))
-                .chain(founders)
-                .collect(),
-        }
-    }
+struct Calls {
+    members: BTreeMap<NodeId, MemberNode>,
+    links: Links,
+    pins: Pins,
+    time_limit: Duration,
+    /// The codes of `--keep-own-data`.
+    given_up: Vec<String>,
+}
 
-    /// Tries to join as a latecomer. Notes the reasons for a failure in `replies`.
-    async fn claim(&self, replies: &mut Replies) -> bool {
-        for (node, reply) in replies {
-            if matches!(reply, Reply::SameBackup(it, _) if it.has_joined) {
-                *reply = match claim_late(
-                    (*node, &self.members[node]),
-                    self.links,
-                    self.pins,
-                    self.time_limit,
-                )
-                .await
-                {
-                    Ok(true) => return true,
-                    Ok(false) => Reply::Absent(NO_LEADER.to_owned()),
-                    Err(error) => Reply::Refuses(format!("{error:#}")),
-                };
-            }
-        }
-        false
-    }
-
+impl Calls {
     /// Asks one member, until its reply is final.
-    async fn poll(
-        &self,
-        node: NodeId,
-        needed: Needed,
-        replies: &watch::Sender<Replies>,
-    ) -> anyhow::Result<()> {
+    async fn poll(self: Arc<Self>, node: NodeId, needed: Needed, replies: watch::Sender<Replies>) {
         let mut time_limit = self.time_limit;
         loop {
-            let reply = match needed {
-                Needed::Majority => self
-                    .ask_restored(node, &mut time_limit)
-                    .await
-                    .unwrap_or_else(Reply::Absent),
-                Needed::Most | Needed::All => self.greet(node, needed, &mut time_limit).await?,
-            };
+            let reply =
+                match needed {
+                    Needed::Leader => self.claim(node).await,
+                    Needed::Majority => Ok((self.ask_restored(node, &mut time_limit).await)
+                        .unwrap_or_else(Reply::Absent)),
+                    Needed::Most | Needed::All => self.greet(node, needed, &mut time_limit).await,
+                };
+            let reply = reply.unwrap_or_else(|it| refusal(&it));
             let is_absent = matches!(reply, Reply::Absent(_));
             // Keep the last reply of a member with newer writes, because they still exist while it is down.
             if !is_absent
@@ -191,10 +223,26 @@ impl FirstStart<'_> {
                 replies.send_modify(|all| drop(all.insert(node, reply)));
             }
             if !is_absent && needed != Needed::Majority {
-                return Ok(());
+                return;
             }
             sleep(RETRY).await;
         }
+    }
+
+    /// Asks a member to bind a joining member's ID to this directory. Any of them may be the leader, and if the leader
+    /// can't dial this member, it depends on the connection that this call opens.
+    async fn claim(&self, node: NodeId) -> anyhow::Result<Reply> {
+        let is_claimed = match self.links.to(node, &self.members[&node]) {
+            Ok(links) => claim_and_join(links.control, &self.pins, self.time_limit).await?,
+            Err(_) => false,
+        };
+        Ok(confirms_if(is_claimed, "it is not the leader"))
+    }
+
+    async fn claim_late(&self, node: NodeId, time_limit: Duration) -> anyhow::Result<Reply> {
+        let member = (node, &self.members[&node]);
+        let is_claimed = claim_late(member, &self.links, &self.pins, time_limit).await?;
+        Ok(confirms_if(is_claimed, NO_LEADER))
     }
 
     /// Makes a member record this directory's incarnation. A timeout increases `time_limit`.
@@ -222,10 +270,7 @@ impl FirstStart<'_> {
             ))
         };
         Ok(match seen {
-            _ if is_late => match claim_late((node, member), self.links, self.pins, limit).await? {
-                true => Reply::Admits,
-                false => Reply::Absent(NO_LEADER.to_owned()),
-            },
+            _ if is_late => self.claim_late(node, limit).await?,
             Seen::Answered(hello) if ![0, me.incarnation].contains(&hello.known_incarnation) => {
                 has_voted()
             }
@@ -324,9 +369,26 @@ impl FirstStart<'_> {
     fn newer_writes(&self, seen: &peer::InspectResponse) -> Option<Box<Fork>> {
         let (own, theirs) = (self.pins.account().logged, account_in(seen).committed);
         let fork = Box::new(Fork::between(&own, &theirs));
-        let is_given_up = self.config.keep_own_data.contains(&fork.theirs.code());
+        let is_given_up = self.given_up.contains(&fork.theirs.code());
         (rules::would_drop(&own, &theirs) && !is_given_up).then_some(fork)
     }
+}
+
+fn confirms_if(is_confirmed: bool, otherwise: &str) -> Reply {
+    match is_confirmed {
+        true => Reply::Confirms,
+        false => Reply::Absent(otherwise.to_owned()),
+    }
+}
+
+fn refusal(error: &anyhow::Error) -> Reply {
+    Reply::Refuses(format!("{error:#}"))
+}
+
+/// The timeout for retrying a call that timed out. It doubles because no round trip has been measured yet, so the peer
+/// may just be far away.
+fn longer(time_limit: Duration) -> Duration {
+    (time_limit * 2).min(TIME_LIMIT_MAX).max(time_limit)
 }
 
 fn standing(status: peer::RestoreStatusResponse) -> Standing {

@@ -1,6 +1,5 @@
 //! Why a member stops, and what it does before it closes.
 
-use super::candidate::ClusterExists;
 use super::damage::Damaged;
 use super::dir_watch::Loss;
 use super::join::claim_own_id;
@@ -27,7 +26,6 @@ pub enum Ended {
     Stopped,
     /// The member must start again: before or after a repair, or to wait because it was superseded. Holds the reason.
     StartAgain(String),
-    ClusterExists(ClusterExists),
     DirectoryLost(LostFile),
 }
 

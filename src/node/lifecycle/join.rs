@@ -1,14 +1,7 @@
-//! Joining a running cluster (`--initial-cluster-state existing`), without a double vote.
-//!
-//! The member has already been added, and knows its id. Before it writes its log, it *claims* the id: an entry in the
-//! cluster's log binds the id to this data directory. So if two directories have the same flags, or one replaces a lost
-//! one, only the first ever takes part and the second is rejected. The member then gets its data from the leader, as
-//! entries or as a snapshot.
+//! Claims a member's ID: an entry in the cluster's log binds the ID to this data directory.
 
-use super::first_calls::{check_origin, longer};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use quorate_base::types::{HexId, NodeId};
-use quorate_directory::start::Joining;
 use quorate_proto::peer;
 use quorate_proto::peer::claim_response::Outcome;
 use quorate_raft::{
@@ -16,52 +9,29 @@ use quorate_raft::{
     Seen, ask,
 };
 use std::time::Duration;
-use tokio::time::sleep;
 
-/// Pause between two attempts.
-const RETRY: Duration = Duration::from_millis(50);
+/// A new member's claim gets this many times as long as its other calls, because it waits for a commit.
+const CLAIM_TIME_LIMITS: u32 = 6;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{}", REMOVED)]
 struct Removed;
 
-/// Asks the current leader to bind the id to this data directory.
-///
-/// Fails if the id belongs to another data directory or was removed.
-pub(super) async fn claim(
-    joining: &Joining,
-    links: &Links,
-    pins: &Pins,
-    time_limit: Duration,
-) -> anyhow::Result<()> {
-    let mut time_limit = time_limit * 6;
-    // Connect to all other members, because any of them may be the leader. If the leader can't dial this member, it
-    // depends on the connections that this member opens.
-    let mut clients = Vec::new();
-    for member in joining
-        .members
-        .iter()
-        .filter(|member| member.id != joining.node)
-    {
-        let node = MemberNode {
-            peer_urls: member.peer_urls.clone(),
-            ..MemberNode::default()
-        };
-        clients.extend(links.to(member.id, &node).ok().map(|it| it.control));
-    }
-    anyhow::ensure!(
-        !clients.is_empty(),
-        "no other member has a peer URL that can be dialed"
+/// All initial members must start from the same data, or their states would differ from the beginning.
+pub(super) fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Result<()> {
+    let comes = |origin| match origin {
+        0 => "empty".to_owned(),
+        origin => format!("from backup {}", HexId(origin)),
+    };
+    ensure!(
+        theirs == ours,
+        "member {} is starting {}, but this one is starting {}: the members of a new \
+         cluster must restore the same backup, with the same release; once a majority serves it, the others can start empty",
+        HexId(node),
+        comes(theirs),
+        comes(ours)
     );
-    loop {
-        for client in &clients {
-            if claim_and_join(client.clone(), pins, time_limit).await? {
-                return Ok(());
-            }
-        }
-        time_limit = longer(time_limit);
-        sleep(RETRY).await;
-    }
+    Ok(())
 }
 
 /// Sends a new member's claim, and returns whether it succeeded. If the leader's cluster began with a restore, the
@@ -71,11 +41,12 @@ pub(super) async fn claim_and_join(
     pins: &Pins,
     time_limit: Duration,
 ) -> anyhow::Result<bool> {
-    let Some(answer) = ask_claim(client, pins.me().node, time_limit).await? else {
+    let Some(answer) = ask_claim(client, pins.me().node, time_limit * CLAIM_TIME_LIMITS).await?
+    else {
         return Ok(false);
     };
     if let Some(attempt) = answer.attempt {
-        anyhow::ensure!(
+        ensure!(
             [0, attempt.origin].contains(&pins.origin()),
             "the cluster has restored another backup"
         );
@@ -140,7 +111,7 @@ pub(super) async fn claim_late(
         client = links.to(leader.id, &member)?.control;
     }
     let is_founder = attempt.members.get(&pins.me().node) == Some(&pins.me().incarnation);
-    let is_admitted = is_founder || claim_and_join(client, pins, time_limit * 6).await?;
+    let is_admitted = is_founder || claim_and_join(client, pins, time_limit).await?;
     // A successful claim usually joins the attempt too. Join it here in the other cases: a founder of the attempt sends
     // no claim, and a leader with older data reports no attempt in its response.
     if is_admitted && pins.attempt().is_none() {

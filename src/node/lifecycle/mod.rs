@@ -3,10 +3,9 @@
 //! | file | contents |
 //! |---|---|
 //! | [`run`](mod@run) | all steps, from opening the directory to the last flush |
-//! | [`start_mode`] | bootstraps a cluster, joins one, or restarts |
+//! | [`start_mode`] | what the loop of a start has decided and prepared |
 //! | [`candidate`] | the calls that a member makes before its first vote |
-//! | [`join`] | the first start of a member that joins |
-//! | [`first_calls`] | what those two share |
+//! | [`join`] | claims a member's ID in the cluster's log |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
 //! | [`new_address`] | whether a member has moved, or is a clone |
 //! | [`chores`] | what the table of checks needs for the data directory |
@@ -33,7 +32,6 @@ mod divergence;
 mod end;
 mod evacuation;
 mod file_system;
-mod first_calls;
 mod force_new_cluster;
 mod initial_check;
 mod join;
@@ -53,7 +51,7 @@ mod scrub;
 mod start_mode;
 mod state;
 
-pub use candidate::ClusterExists;
+pub use candidate::Candidate;
 pub(crate) use chores::Chores;
 pub use damage::disk_advice;
 pub(crate) use divergence::{CopyCheck, Divergence};
@@ -62,6 +60,6 @@ pub(crate) use lost_quorum::LostQuorum;
 pub(crate) use newer_data::ArchiveCheck;
 pub use peer_port::{Pages, PeerPort};
 pub use progress::Progress;
-pub use run::{Running, run};
+pub use run::{Running, Wiring, run};
 pub(crate) use scrub::RepairCheck;
-pub use start_mode::{PodCheck, StartMode, Startup};
+pub use start_mode::{PodCheck, Startup};

@@ -39,13 +39,12 @@ impl Peers {
         let file = data_dir.member_dir.join(Layout::Peers);
         let pins = Pins::open(
             me,
+            (data_dir.identity.origin, env.randomness.next_u64().max(1)),
             initial,
             env.disk.clone(),
             file,
             env.threads.worker("files")?,
         )?;
-        pins.set_origin(data_dir.identity.origin);
-        pins.set_process(env.randomness.next_u64().max(1));
         let times = LinkTimes::from_election_timeout(config.election_timeout);
         let addresses = AddressBook::new(config.peer_dial.clone());
         let links = Links::new(pins.clone(), env.network.clone(), addresses, times);

@@ -1,6 +1,5 @@
-//! Decides what a member does after a failure: it repairs its files, joins another cluster, or exits.
+//! Decides what a member does after a failure: it repairs its files, or exits.
 
-use super::candidate::ClusterExists;
 use super::damage::{self, Journal};
 use super::end::Ended;
 use super::progress::Progress;
@@ -41,7 +40,7 @@ impl Recovery {
             Some(Failure::FullDisk) | None => None,
         };
         let Some(damage) = damage else {
-            return error.downcast::<ClusterExists>().map(Ended::ClusterExists);
+            return Err(error);
         };
         tracing::error!(damage, "this member's files need a repair");
         match data_dir.mark_damaged(Some(self.journal.shorten(&damage))) {

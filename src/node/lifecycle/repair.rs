@@ -6,7 +6,7 @@ use super::force_new_cluster::{self, Others};
 use super::peer_port::PeerPort;
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
-use super::start_mode::PodCheck;
+use super::start_mode::Startup;
 use super::state::{open_snapshots, state_dir};
 use super::{divergence, new_address};
 use crate::conflict;
@@ -20,9 +20,7 @@ use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_directory::data_dir::DataDir;
 use quorate_directory::own_history;
-use quorate_raft::{
-    ArchiveSource, LAPSED, Member, Mender, REMOVED, RepairOutcome, Survey, others_have_quorum,
-};
+use quorate_raft::{LAPSED, Member, Mender, REMOVED, RepairOutcome, Survey, others_have_quorum};
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -50,19 +48,14 @@ pub(super) struct Repair<'a> {
     pub(super) env: &'a Env,
     pub(super) data_dir: DataDir,
     pub(super) peers: &'a Peers,
-    pub(super) pods: Option<&'a PodCheck>,
-    pub(super) archive: Option<&'a ArchiveSource>,
-    pub(super) likely_peers: &'a [String],
+    pub(super) startup: &'a Startup,
     pub(super) journal: &'a Journal,
     pub(super) progress: &'a Progress,
 }
 
 impl Repair<'_> {
-    pub(super) async fn run(
-        mut self,
-        peer_port: PeerPort,
-        mut stop: watch::Receiver<bool>,
-    ) -> anyhow::Result<Ended> {
+    pub(super) async fn run(mut self, peer_port: PeerPort) -> anyhow::Result<Ended> {
+        let mut stop = self.startup.halt.clone();
         let snapshots = open_snapshots(self.env, &self.data_dir.member_dir)?;
         let mut port = self.peers.listen(
             self.config,
@@ -102,7 +95,7 @@ impl Repair<'_> {
         let mut about_archive = String::new();
         loop {
             if mender.membership().is_none() {
-                port.locator.find_members(self.likely_peers).await;
+                port.locator.find_members(&self.startup.likely_peers).await;
             }
             let outcome = self.attempt(&mut mender, begun, port, damage).await;
             let have_peers_failed = match outcome {
@@ -225,8 +218,7 @@ impl Repair<'_> {
         is_waiting: bool,
         obstacle: &mut String,
     ) -> bool {
-        let Some(archive) = self
-            .archive
+        let Some(archive) = (self.startup.archive.as_ref())
             .filter(|_| mender.lacks_only_data() && self.progress.is_archive_due())
         else {
             return false;
@@ -390,7 +382,7 @@ impl Repair<'_> {
             machine: None,
             links: &self.peers.links,
             pins: &self.peers.pins,
-            pods: self.pods,
+            pods: self.startup.pods.as_ref(),
         };
         force_new_cluster::is_due(self.config, &mut self.data_dir, &others, self.progress).await
     }

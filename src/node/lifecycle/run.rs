@@ -1,6 +1,7 @@
 //! A member's lifecycle, in order: open the directory and the state, check that it can vote, start
 //! consensus, run until stopped, and close.
 
+use super::candidate::{self, Candidate};
 use super::chores::{Chores, CommitNotes};
 use super::damage::{self, Damaged, Journal};
 use super::dir_watch::DirWatch;
@@ -12,7 +13,7 @@ use super::progress::Progress;
 use super::recovery::Recovery;
 use super::repair::Repair;
 use super::scrub::Scrubber;
-use super::start_mode::{StartMode, Startup};
+use super::start_mode::Startup;
 use super::state::{State, state_dir};
 use super::{evacuation, file_system, force_new_cluster, initial_check, new_address};
 use crate::availability::Relayed;
@@ -26,11 +27,12 @@ use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{Env, Worker, allocator};
 use quorate_base::layout::Layout;
 use quorate_base::memory::{Budget, Memory};
-use quorate_base::types::Position;
+use quorate_base::types::{HexId, Position};
 use quorate_directory::data_dir::DataDir;
+use quorate_directory::start::{Needed, StartMode};
 use quorate_directory::upgrade_notes::UpgradeNotes;
-use quorate_directory::{commit_mark, own_history};
-use quorate_raft::log::{LogOptions, SegmentedLog};
+use quorate_directory::{NewCluster, commit_mark, own_history};
+use quorate_raft::log::{LogOptions, SegmentedLog, Vote};
 use quorate_raft::{
     Applier, Consensus, FatalError, Handlers, Links, Locator, Parts, PeerService, SelfIdentity,
     Snapshots, Timers, Workers, last_membership, members_of, probe, supported_level,
@@ -48,9 +50,6 @@ use tokio::time::{Instant, sleep, timeout};
 /// flushed by then is replayed from the log. Together with the clients' grace period (`api`), this must be less than
 /// the process's shutdown deadline (`server`). The archive's last uploads have their own limit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Minimum timeout of a new member's first calls. It is generous because no round trip has been measured yet, and the
-/// peers write the member's identity to disk before they respond.
-const FIRST_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The archive limits its last uploads itself. This limit applies if its thread hangs.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(11);
 /// How long a stopping member looks for lost files, so that a hung disk doesn't hold it up.
@@ -88,20 +87,23 @@ pub struct Running {
     pub(crate) upgrade_notes: Arc<UpgradeNotes>,
 }
 
-/// Runs consensus on the current runtime until `stop` becomes true or a fatal error occurs. Reports the stages of
-/// startup to `progress`, and sends on `running` once consensus has started.
+/// How the task that runs consensus reaches the rest of the member.
+pub struct Wiring {
+    pub port: PeerPort,
+    /// Gets a member that needs confirmation before its first vote. It is dropped for any other.
+    pub candidate: oneshot::Sender<Candidate>,
+    pub running: oneshot::Sender<Running>,
+}
+
+/// Runs consensus on the current runtime until it is halted or a fatal error occurs.
 pub async fn run(
     config: Config,
     env: Env,
     startup: Startup,
-    peer_port: PeerPort,
-    progress: Progress,
-    running: oneshot::Sender<Running>,
-    stop: watch::Receiver<bool>,
+    wiring: Wiring,
 ) -> anyhow::Result<Ended> {
     let (disk, data_dir) = (env.disk.clone(), config.data_dir.clone());
-    let member = run_member(config, env, startup, peer_port, progress, running, stop);
-    let ended = Box::pin(member).await;
+    let ended = Box::pin(run_member(config, env, startup, wiring)).await;
     if ended.as_ref().is_err_and(damage::is_full_disk) {
         DiskBudget::new(disk, &data_dir).prepare_start_after_full_disk(&data_dir);
     }
@@ -112,12 +114,9 @@ async fn run_member(
     config: Config,
     mut env: Env,
     startup: Startup,
-    peer_port: PeerPort,
-    progress: Progress,
-    running: oneshot::Sender<Running>,
-    stop: watch::Receiver<bool>,
+    wiring: Wiring,
 ) -> anyhow::Result<Ended> {
-    progress.set_stage("opening the data directory");
+    startup.progress.set_stage("opening the data directory");
     let (mut data_dir, peers) = open_directory(&config, &env, &startup.mode)?;
     let journal = Journal::new(&env, &data_dir);
     journal.mend_small_files(&data_dir, &peers.pins);
@@ -127,30 +126,27 @@ async fn run_member(
             env: &env,
             data_dir,
             peers: &peers,
-            pods: startup.mode.pod_check(),
-            archive: startup.archive.as_ref(),
-            likely_peers: &startup.likely_peers,
+            startup: &startup,
             journal: &journal,
-            progress: &progress,
+            progress: &startup.progress,
         };
-        return Box::pin(repair.run(peer_port, stop)).await;
+        return Box::pin(repair.run(wiring.port)).await;
     }
     respect_quota(&mut env, &data_dir);
     let recovery = Recovery {
         journal,
         env: env.clone(),
-        progress: progress.clone(),
+        progress: startup.progress.clone(),
         stop: startup.stop.clone(),
     };
-    let member = OpenMember::open(config, env, startup, &mut data_dir, peers, progress, stop);
-    let member = match member {
+    let member = match OpenMember::open(config, env, startup, &mut data_dir, peers) {
         Ok(member) => member,
         Err(error) => return recovery.after(error, &mut data_dir).await,
     };
     let (log, closer) = (member.log.clone(), member.closer.clone());
     let (in_use, over) = (watch::Sender::default(), watch::Sender::new(false));
     let outcome = member
-        .run_consensus(&mut data_dir, peer_port, running, in_use.clone(), &over)
+        .run_consensus(&mut data_dir, wiring, in_use.clone(), &over)
         .await;
     // However the member ended, release the directory only after the log's threads have stopped writing and the state
     // is closed. The state closes when its last user drops it: a reader, a hash, a copy or a compaction.
@@ -223,23 +219,32 @@ fn open_directory(
         node,
         incarnation: data_dir.identity.incarnation,
     };
-    let peers = Peers::open(config, env, &data_dir, me, start_mode.initial_members())?;
-    peers
-        .pins
-        .set_may_found(matches!(start_mode, StartMode::RestoredByHand(_)));
+    let peers = Peers::open(
+        config,
+        env,
+        &data_dir,
+        me,
+        start_mode.members().into_keys().collect(),
+    )?;
+    (peers.pins).set_may_found(start_mode.needed() == Some(Needed::Majority));
     Ok((data_dir, peers))
 }
 
-/// Runs `work`. Returns `None` if the member is asked to stop first.
-async fn unless_stopped<T>(
-    stop: &watch::Receiver<bool>,
-    work: impl Future<Output = T>,
-) -> Option<T> {
-    let mut stop = stop.clone();
-    tokio::select! {
-        done = work => Some(done),
-        _ = stop.wait_for(|stop| *stop) => None,
-    }
+/// Saves a vote for no member, which is lower than any real vote.
+async fn save_first_vote(log: &SegmentedLog) -> std::io::Result<()> {
+    let (durable, waiting) = oneshot::channel();
+    let lowest = Vote {
+        term: 0,
+        node: 0,
+        committed: false,
+    };
+    let done = Box::new(move |result| {
+        // The start may have been canceled.
+        durable.send(result).ok();
+    });
+    log.save_vote(lowest, done)?;
+    let writer_is_gone = |_| std::io::Error::other("the log writer has stopped");
+    waiting.await.map_err(writer_is_gone)?
 }
 
 /// A member whose data directory and log are open.
@@ -249,12 +254,10 @@ struct OpenMember {
     startup: Startup,
     me: SelfIdentity,
     peers: Peers,
-    timers: Timers,
     memory: Arc<Memory>,
     log: SegmentedLog,
     closer: Worker,
     progress: Progress,
-    stop: watch::Receiver<bool>,
     last_call: watch::Sender<bool>,
 }
 
@@ -265,14 +268,8 @@ impl OpenMember {
         startup: Startup,
         data_dir: &mut DataDir,
         peers: Peers,
-        progress: Progress,
-        stop: watch::Receiver<bool>,
     ) -> anyhow::Result<Self> {
         let me = peers.pins.me();
-        let timers = Timers {
-            heartbeat: config.heartbeat_interval,
-            election: config.election_timeout,
-        };
         let closer = env.threads.worker("close")?;
         let log_dir = data_dir.member_dir.join(Layout::Log);
         let budget = Budget::of(&config, &env);
@@ -295,15 +292,13 @@ impl OpenMember {
         Ok(Self {
             config,
             env,
+            progress: startup.progress.clone(),
             startup,
             me,
             peers,
-            timers,
             memory: Memory::new(budget),
             log,
             closer,
-            progress,
-            stop,
             last_call: watch::Sender::new(false),
         })
     }
@@ -312,19 +307,19 @@ impl OpenMember {
     async fn run_consensus(
         self,
         data_dir: &mut DataDir,
-        peer_port: PeerPort,
-        running: oneshot::Sender<Running>,
+        wiring: Wiring,
         in_use: watch::Sender<()>,
         over: &watch::Sender<bool>,
     ) -> anyhow::Result<Ended> {
         let (halt, halted) = mpsc::channel(1);
-        let (state, port) = self.open_state(data_dir, peer_port, in_use, halt.clone())?;
+        let (state, port) = self.open_state(data_dir, wiring.port, in_use, halt.clone())?;
         let (peers, locator, mut tasks) = (port.service, port.locator, port.tasks);
-        let checked = Box::pin(self.check_can_vote(data_dir, &state, &locator));
-        let Some(checked) = unless_stopped(&self.stop, checked).await else {
-            return Ok(Ended::Stopped);
+        let checked = Box::pin(self.check_can_vote(data_dir, &state, &locator, wiring.candidate));
+        let mut stop = self.startup.halt.clone();
+        let (must_force, lookout) = tokio::select! {
+            checked = checked => checked?,
+            _ = stop.wait_for(|stop| *stop) => return Ok(Ended::Stopped),
         };
-        let (must_force, lookout) = checked?;
         if must_force {
             let (config, log, keeps) = (&self.config, &self.log, self.startup.keeps_revisions);
             force_new_cluster::apply(config, &self.env, keeps, data_dir, log, &state.machine)
@@ -382,10 +377,10 @@ impl OpenMember {
             relayed: self.progress.relayed.clone(),
         };
         // Sending fails if the start was canceled meanwhile. That can be ignored, because `stop` reports it too.
-        running.send(member).ok();
+        wiring.running.send(member).ok();
 
         let superseded = Box::pin(lookout.until_superseded(&consensus, &self.progress));
-        let (links, stop) = (&self.peers.links, self.stop.clone());
+        let links = &self.peers.links;
         let end = End::wait(&consensus, links, halted, stop, losses, superseded).await;
         end.prepare(&self.config, data_dir, &consensus, links).await;
         hub.close();
@@ -499,6 +494,7 @@ impl OpenMember {
         data_dir: &mut DataDir,
         state: &State,
         locator: &Locator,
+        to_loop: oneshot::Sender<Candidate>,
     ) -> anyhow::Result<(bool, Lookout)> {
         let membership =
             last_membership(&self.log, &state.machine).context("cannot read the membership")?;
@@ -520,7 +516,7 @@ impl OpenMember {
             machine: Some(&state.machine),
             links: &self.peers.links,
             pins: &self.peers.pins,
-            pods: self.startup.mode.pod_check(),
+            pods: self.startup.pods.as_ref(),
         };
         let mut must_force =
             force_new_cluster::is_due(&self.config, data_dir, &others, &self.progress).await?;
@@ -546,18 +542,7 @@ impl OpenMember {
             self.check_log_is_complete(data_dir, &state.machine)?;
         }
         if !data_dir.identity.bootstrapped {
-            let time_limit = self.timers.election.max(FIRST_CALL_TIMEOUT_MIN);
-            self.startup
-                .mode
-                .prepare(
-                    &self.peers,
-                    self.env.randomness.as_ref(),
-                    &self.log,
-                    time_limit,
-                    &self.config,
-                    &self.progress,
-                )
-                .await?;
+            Box::pin(self.await_confirmation(to_loop)).await?;
         }
         if self.config.initial_corrupt_check {
             let members = members_of(&state.machine).context("cannot read the membership")?;
@@ -566,6 +551,38 @@ impl OpenMember {
             initial_check::check(store, &members, &self.peers.links, &hasher).await?;
         }
         Ok((must_force, lookout))
+    }
+
+    /// Waits until the loop of the start has checked that no other data directory has this member's ID.
+    async fn await_confirmation(&self, to_loop: oneshot::Sender<Candidate>) -> anyhow::Result<()> {
+        // With a used log, the previous start was confirmed, and crashed before it marked the directory as bootstrapped.
+        if let Some(needed) = self
+            .startup
+            .mode
+            .needed()
+            .filter(|_| self.log.is_pristine())
+        {
+            tracing::info!(member = %HexId(self.me.node), cluster = %HexId(self.me.cluster), "first start");
+            candidate::stand((&self.config, &self.startup), &self.peers, needed, to_loop).await?;
+            if self.first_entry().is_none() {
+                // Save a vote, so that this new log can be distinguished from an empty log that replaced a lost one.
+                (save_first_vote(&self.log).await).context("cannot initialize the Raft log")?;
+            }
+        }
+        self.peers.pins.set_may_found(false);
+        Ok(())
+    }
+
+    /// What to put into the first log entry, if this member writes that entry itself.
+    ///
+    /// `None` for a member that joins a restored cluster late and without the backup. The first entry stands for
+    /// the restored data, so by writing it, the member would claim to have that data.
+    fn first_entry(&self) -> Option<&NewCluster> {
+        let pins = &self.peers.pins;
+        match &self.startup.mode {
+            StartMode::Found(new, _) if pins.attempt().is_none() || pins.origin() != 0 => Some(new),
+            _ => None,
+        }
     }
 
     fn check_log_is_complete(
@@ -618,7 +635,10 @@ impl OpenMember {
             committed,
             pins: self.peers.pins.clone(),
             links: self.peers.links.clone(),
-            timers: self.timers,
+            timers: Timers {
+                heartbeat: self.config.heartbeat_interval,
+                election: self.config.election_timeout,
+            },
             randomness: self.env.randomness.clone(),
             snapshot_entries: self.config.snapshot_count,
         };
@@ -639,7 +659,7 @@ impl OpenMember {
         if data_dir.identity.bootstrapped {
             return Ok(());
         }
-        if let Some(new_cluster) = self.startup.mode.first_entry(&self.peers.pins) {
+        if let Some(new_cluster) = self.first_entry() {
             let bootstrapped = consensus.bootstrap(new_cluster.members.clone()).await;
             bootstrapped.context("cannot bootstrap the cluster")?;
             if data_dir.identity.origin == 0 {

@@ -503,7 +503,7 @@ mod tests {
         let times = LinkTimes::from_election_timeout(Duration::from_secs(10));
         let network = Arc::new(network.clone());
         let (disk, nowhere) = (Env::real().disk, "/nonexistent/peers.json".into());
-        let pins = Pins::open(me, [].into(), disk, nowhere, Worker::inline()).unwrap();
+        let pins = Pins::open(me, (0, 0), [].into(), disk, nowhere, Worker::inline()).unwrap();
         let links = Links::new(pins, network, AddressBook::default(), times);
         let member = MemberNode {
             name: "leader".to_owned(),

@@ -22,7 +22,7 @@ struct Source {
     progress: Progress,
 }
 
-pub(crate) fn source(start: &Start<'_>) -> Option<ArchiveSource> {
+pub(super) fn source(start: &Start<'_>) -> Option<ArchiveSource> {
     let Archive::To(archive) = &start.config.archive else {
         return None;
     };

@@ -1,14 +1,14 @@
 //! The context shared by all steps of startup.
 
+use super::ask::Asker;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Worker};
+use quorate_diagnosis::Certificates;
 use quorate_node::Progress;
-use quorate_proto::peer::peer_client::PeerClient;
-use quorate_raft::{AddressBook, LinkTimes, anonymous_client};
 use std::io;
 use std::path::Path;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tonic::transport::Channel;
 
 /// How a member recovers its cluster. These settings have no flag.
 #[derive(Clone, Copy)]
@@ -43,27 +43,18 @@ pub struct Start<'a> {
     pub env: &'a Env,
     /// For calls to other members, which use the peer certificates.
     pub peer_env: &'a Env,
+    pub asker: Asker,
     pub progress: &'a Progress,
     /// Runs blocking work, so that the health endpoints stay responsive.
     pub worker: Worker,
     pub stop: watch::Receiver<bool>,
+    pub raft_runtime: Handle,
+    pub certificates: &'a Certificates,
+    /// When this release last took the directory over from an older one, if that is known.
+    pub upgraded_ms: Option<u64>,
 }
 
 impl Start<'_> {
-    pub(super) fn addresses(&self, peer_urls: &[String]) -> Vec<String> {
-        AddressBook::new(self.config.peer_dial.clone()).addresses(peer_urls)
-    }
-
-    /// A client for the calls that a member can make before it has an id.
-    pub(super) fn peer(&self, peer_urls: &[String]) -> PeerClient<Channel> {
-        let times = LinkTimes::from_election_timeout(self.config.election_timeout);
-        anonymous_client(
-            self.peer_env.network.clone(),
-            self.addresses(peer_urls),
-            times,
-        )
-    }
-
     /// A callback for long work on the worker: shows its progress, and interrupts it when the member is stopped.
     pub(super) fn reporter(&self, task: &'static str) -> impl FnMut(u64) -> io::Result<()> + use<> {
         let (progress, stop) = (self.progress.clone(), self.stop.clone());

@@ -1,28 +1,32 @@
 //! The loop of a start. [`quorate_directory::start::decide`] says what to ask, when to wait and what to stage.
 //!
-//! [`quorate_node::run`] carries out the result: it checks that no other directory has this member's ID and that no
-//! restored cluster has replaced this member's cluster, and then starts Raft.
+//! The loop runs until the member restarts or may cast its first vote. [`quorate_node::run`] does the rest: it checks
+//! that no restored cluster has replaced this member's cluster, and starts Raft.
 
-use super::ask::{TIMEOUT, ask_all};
+use super::ask::{PATH, TAKEOVER_PATH, TIMEOUT};
 use super::auto_restore::{self, Restorer};
+use super::consensus_task::ConsensusTask;
+use super::context::Start;
 use super::from_etcd::{self, Takeover};
-use super::stateful_set::{self, Arrival};
-use super::{Start, discovery, empty_start, join, newcomer};
+use super::stateful_set::{self, Others};
+use super::{discovery, empty_start, join, newcomer, revocations};
 use anyhow::{Context, bail, ensure};
 use futures_util::StreamExt;
 use quorate_base::config::{Archive, ClusterState, Config};
 use quorate_base::env::Env;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::layout::Layout;
 use quorate_base::types::{ClusterId, HexId, NodeId, Revision};
 use quorate_directory::data_dir::{self, Contents};
 use quorate_directory::staging::Staging;
 use quorate_directory::start::{
-    self, Answer, Directory, Facts, Peer, Question, Seen, Stage, Step, Wait, override_of,
+    self, Answer, Directory, Facts, Move, Peer, Question, Seen, Stage, StartMode, Step, Wait,
+    override_of,
 };
 use quorate_directory::{
     Deployment, InitialCluster, NewCluster, check_nothing_is_misplaced, restore,
 };
-use quorate_node::{ClusterExists, PeerPort, StartMode};
+use quorate_node::{Candidate, PeerPort};
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -30,85 +34,84 @@ use tokio::time::{Instant, sleep};
 
 /// The pause between two rounds of questions to the other members, while the archive is checked.
 const ARCHIVE_PAUSE: Duration = Duration::from_millis(250);
-
-/// Decides how the member starts, and puts its initial data in place. `refused` is another pod's rejection of the cluster
-/// that this pod has just tried to found.
-pub async fn decide(
-    start: &Start<'_>,
-    port: &PeerPort,
-    refused: Option<ClusterExists>,
-) -> anyhow::Result<StartMode> {
-    let (mut starter, began) = (Starter::new(start, port)?, Instant::now());
-    if let Some(refused) = refused {
-        tracing::info!(%refused, "another pod already has a cluster; asking to join it");
-        starter.facts.refusal = Some(refused.to_string());
-    }
-    loop {
-        starter.facts.now = began.elapsed();
-        let step = start::decide(&starter.facts);
-        let ends_round = !matches!(step, Step::Ask(_));
-        let failure = match step {
-            Step::Ask(question) => Box::pin(starter.ask(question)).await?,
-            Step::Stage(stage) => Box::pin(starter.stage(stage)).await?,
-            Step::Wait(wait) => starter.wait(wait, began).await,
-            Step::Restart(cluster, node) => return starter.restart(cluster, node),
-            Step::Found(new) => return starter.found(new, StartMode::Bootstrap).await,
-            Step::FoundWithMajority(new) => {
-                return starter.found(new, StartMode::RestoredByHand).await;
-            }
-            Step::Join(joining) => {
-                return starter
-                    .finish(joining.cluster, StartMode::Join(joining))
-                    .await;
-            }
-            Step::Fail(error) => bail!(error),
-        };
-        starter.show();
-        starter.facts.now = began.elapsed();
-        if let Some(error) = &failure {
-            starter.facts.note_failure(format!("{error:#}"));
-        }
-        if ends_round || failure.is_some() {
-            starter.check_still_empty().await?;
-            starter.facts.next_round();
-            (starter.archive).take_if(|_| starter.facts.pass.checking_since.is_none());
-        }
-    }
-}
+const NO_CANDIDATE: &str = "this member has no ID yet";
 
 /// An error that a later round can recover from. Any other error ends the start.
 type Failure = Option<anyhow::Error>;
 
-struct Starter<'a> {
+pub(crate) struct Starter<'a> {
     start: &'a Start<'a>,
     port: &'a PeerPort,
+    began: Instant,
     facts: Facts<'a>,
     was_empty: bool,
     restorer: Option<Restorer<'a>>,
     takeover: Option<Takeover<'a>>,
-    arrival: Option<Arrival>,
+    pods: Option<Others>,
     archive: Option<watch::Receiver<Seen>>,
+    candidate: Option<Candidate>,
+    /// The task that has opened the data directory. The caller must end it, however the loop has ended.
+    pub(crate) raft: Option<ConsensusTask>,
+    /// The peer URLs of the members that are to be asked for their revocations once consensus runs.
+    pub(crate) founders: Vec<Vec<String>>,
 }
 
 impl<'a> Starter<'a> {
-    fn new(start: &'a Start<'a>, port: &'a PeerPort) -> anyhow::Result<Self> {
+    pub(crate) fn new(start: &'a Start<'a>, port: &'a PeerPort) -> anyhow::Result<Self> {
         let (directory, was_empty) = inspect(start)?;
         let restorer = match &start.config.archive {
             Archive::To(archive) => Some(Restorer::new(start, archive)),
             _ => None,
         };
-        let starter = Self {
+        Ok(Self {
             start,
             port,
+            began: Instant::now(),
             facts: Facts::new(start.config, start.snapshot, directory),
             was_empty,
             restorer,
             takeover: None,
-            arrival: None,
+            pods: None,
             archive: None,
-        };
-        port.show(starter.facts.answer(), None);
-        Ok(starter)
+            candidate: None,
+            raft: None,
+            founders: Vec::new(),
+        })
+    }
+
+    /// Returns once [`Self::raft`] needs no further decision. Work that must outlast the start goes into `late`.
+    pub(crate) async fn run(&mut self, late: &mut TaskSet<()>) -> anyhow::Result<()> {
+        self.show();
+        loop {
+            self.facts.now = self.began.elapsed();
+            let step = start::decide(&self.facts);
+            let ends_round = !matches!(step, Step::Ask(_));
+            let failure = match step {
+                Step::Ask(question) => Box::pin(self.ask(question)).await?,
+                Step::Stage(stage) => Box::pin(self.stage(stage)).await?,
+                Step::Wait(wait) => self.wait(wait).await,
+                Step::Open(mode) => match Box::pin(self.open(mode, late)).await? {
+                    true => None,
+                    false => return Ok(()),
+                },
+                Step::Vote => {
+                    self.candidate.take().context(NO_CANDIDATE)?.confirm().await;
+                    return Ok(());
+                }
+                Step::Yield(refused) => Box::pin(self.give_way(refused)).await?,
+                Step::Fail(error) => bail!(error),
+            };
+            self.show();
+            self.facts.now = self.began.elapsed();
+            if let Some(error) = &failure {
+                self.facts.note_failure(format!("{error:#}"));
+            }
+            if ends_round || failure.is_some() {
+                self.check_still_empty().await?;
+                self.facts.next_round();
+                (self.archive).take_if(|_| self.facts.pass.checking_since.is_none());
+            }
+        }
     }
 
     fn show(&mut self) {
@@ -132,16 +135,12 @@ impl<'a> Starter<'a> {
                 facts.pass.discovered = Some(discovery::find(start, discovery).await?);
             }
             Question::Set(joins_as) => {
-                let arrival = self
-                    .arrival
-                    .take()
-                    .map_or_else(|| Arrival::new(start), Ok)?;
-                facts.pass.set = Some(
-                    self.arrival
-                        .insert(arrival)
-                        .ask(start.config, joins_as)
-                        .await,
-                );
+                if self.pods.is_none() {
+                    (start.progress)
+                        .set_stage("asking Kubernetes and the other pods about the cluster");
+                }
+                let pods = self.pods.take().map_or_else(|| Others::of(start), Ok)?;
+                facts.pass.set = Some(self.pods.insert(pods).ask(start.config, joins_as).await);
             }
             Question::Entry(incarnation) => {
                 if facts.pass.began.is_zero() {
@@ -168,6 +167,16 @@ impl<'a> Starter<'a> {
             Question::Etcd(new_cluster) => {
                 self.takeover = Some(Takeover::open(start, new_cluster).await?);
             }
+            Question::Confirmations => {
+                let candidate = self.candidate.as_mut().context(NO_CANDIDATE)?;
+                candidate.next_reply().await;
+                (facts.candidacy, facts.round.has_answers) = (Some(candidate.candidacy()), true);
+            }
+            Question::LateClaim => {
+                let candidate = self.candidate.as_ref().context(NO_CANDIDATE)?;
+                (facts.candidacy, facts.round.has_late_claim) =
+                    (Some(candidate.claim_late().await?), true);
+            }
         }
         Ok(None)
     }
@@ -177,10 +186,12 @@ impl<'a> Starter<'a> {
             Contents::Member { .. } => stateful_set::call_timeout(self.start.config),
             _ => TIMEOUT,
         };
-        let (mut asked, mut answers) = (
-            ask_all(self.start, peers, self.takeover.is_some(), limit),
-            Vec::new(),
-        );
+        let path = if self.takeover.is_some() {
+            TAKEOVER_PATH
+        } else {
+            PATH
+        };
+        let (mut asked, mut answers) = (self.start.asker.ask_all(peers, path, limit), Vec::new());
         while let Some((peer, answer)) = asked.next().await {
             if let Some(takeover) = &self.takeover {
                 takeover.admit(&peer, &answer);
@@ -209,7 +220,7 @@ impl<'a> Starter<'a> {
         };
         let seen = self.archive.insert(seen);
         let asked = async {
-            let mut asked = ask_all(start, peers, false, TIMEOUT);
+            let mut asked = start.asker.ask_all(peers, PATH, TIMEOUT);
             while let Some((peer, answer)) = asked.next().await {
                 facts.answers.retain(|it| it.0 != peer);
                 facts.answers.push((peer, answer));
@@ -242,11 +253,7 @@ impl<'a> Starter<'a> {
             Stage::BackOff(cause) => Err(anyhow::Error::msg(cause)),
             Stage::DropPlan(reason) => {
                 tracing::warn!(reason, "discarding the restored data");
-                facts
-                    .restore
-                    .status
-                    .iter_mut()
-                    .for_each(|it| it.plan = None);
+                (facts.restore.status.iter_mut()).for_each(|it| it.plan = None);
                 self.port.show(facts.answer(), None);
                 restorer?.workspace.discard().await
             }
@@ -279,17 +286,11 @@ impl<'a> Starter<'a> {
                 return self.inspect_again();
             }
             Stage::DiscardSnapshot => {
-                tracing::info!(
-                    "discarding the restored snapshot, because the cluster is already running"
-                );
-                let (dir, disk) = (&start.config.data_dir, &start.env.disk);
-                // If the process is killed after the rename, the next start discards it as an unfinished restore.
-                disk.rename(&Layout::Member.under(dir), &Layout::Restoring.under(dir))?;
-                disk.sync_dir(dir)?;
-                discard_staged(start).await?;
+                discard_snapshot(start).await?;
                 facts.start_over();
                 return self.inspect_again();
             }
+            Stage::Candidate(step) => return self.take_part(step).await,
             Stage::StartOver => {
                 let is_alone = facts.answers.iter().all(|it| it.1.running().is_none());
                 if let Some(refused) = facts.refusal.as_ref().filter(|_| is_alone) {
@@ -303,7 +304,20 @@ impl<'a> Starter<'a> {
         Ok(done.err())
     }
 
-    async fn wait(&mut self, wait: Wait, began: Instant) -> Failure {
+    async fn take_part(&mut self, step: Move) -> anyhow::Result<Failure> {
+        let candidate = self.candidate.as_mut().context(NO_CANDIDATE)?;
+        candidate.take(step).await?;
+        self.facts.candidacy = Some(candidate.candidacy());
+        self.next_pass();
+        Ok(None)
+    }
+
+    fn next_pass(&mut self) {
+        self.facts.now = self.began.elapsed();
+        self.facts.next_pass();
+    }
+
+    async fn wait(&mut self, wait: Wait) -> Failure {
         if !wait.reason.is_empty() {
             let progress = self.start.progress;
             progress.set_unlogged(if wait.is_early { &wait.advice } else { "" });
@@ -312,8 +326,7 @@ impl<'a> Starter<'a> {
         sleep(wait.pause).await;
         self.facts.restore.has_progressed |= wait.is_expected;
         if wait.ends_pass {
-            self.facts.now = began.elapsed();
-            self.facts.next_pass();
+            self.next_pass();
         }
         None
     }
@@ -354,39 +367,43 @@ impl<'a> Starter<'a> {
         }
     }
 
-    fn restart(&self, cluster: ClusterId, node: NodeId) -> anyhow::Result<StartMode> {
-        if !self.facts.directory.has_restored {
-            warn_of_ignored_flags(self.start.config, cluster, node);
+    /// Hands the data directory to the consensus task. Returns whether the member is a candidate.
+    async fn open(&mut self, mode: StartMode, late: &mut TaskSet<()>) -> anyhow::Result<bool> {
+        let (start, (cluster, node)) = (self.start, mode.identity());
+        if !self.facts.directory.has_restored && !matches!(mode, StartMode::Join(_)) {
+            warn_of_ignored_flags(start.config, cluster, node);
         }
-        let pods = stateful_set::check_before_forcing(self.start, cluster)?;
-        self.port.show(Answer::Starting(cluster), None);
-        Ok(StartMode::Restart {
-            cluster,
-            node,
-            pods,
-        })
-    }
-
-    async fn found(
-        &mut self,
-        new: NewCluster,
-        mode: fn(NewCluster) -> StartMode,
-    ) -> anyhow::Result<StartMode> {
-        if !self.facts.directory.has_restored {
-            warn_of_ignored_flags(self.start.config, new.cluster, new.node);
-        }
-        self.finish(new.cluster, mode(new)).await
-    }
-
-    async fn finish(&mut self, cluster: ClusterId, mode: StartMode) -> anyhow::Result<StartMode> {
         self.clean_up().await?;
-        let contents = Contents::of(&self.start.config.data_dir, self.start.env.disk.as_ref())?;
-        ensure!(
-            !self.was_empty || matches!(contents, Contents::Nothing { .. }),
-            self.filled()
-        );
+        if std::mem::take(&mut self.was_empty) {
+            let contents = Contents::of(&start.config.data_dir, start.env.disk.as_ref())?;
+            ensure!(matches!(contents, Contents::Nothing { .. }), self.filled());
+        }
+        // Release their locks and threads.
+        (self.restorer, self.takeover, self.pods, self.archive) = (None, None, None, None);
         self.port.show(Answer::Starting(cluster), None);
-        Ok(mode)
+        self.founders = Box::pin(revocations::inherit(start, &mode, start.certificates, late)).await?;
+        let is_new = mode.needed().is_some();
+        let raft = self
+            .raft
+            .insert(ConsensusTask::start(start, mode, self.port.clone())?);
+        if is_new {
+            self.candidate = (&mut raft.candidate).await.ok();
+            self.facts.candidacy = self.candidate.as_ref().map(Candidate::candidacy);
+            self.next_pass();
+        }
+        Ok(self.candidate.is_some())
+    }
+
+    /// Closes the data directory, and starts over with another pod's refusal as the only fact.
+    async fn give_way(&mut self, refused: String) -> anyhow::Result<Failure> {
+        self.candidate = None;
+        let ended = self.raft.as_mut().context(NO_CANDIDATE)?.end().await;
+        self.raft = None;
+        ended?;
+        tracing::info!(%refused, "another pod already has a cluster; asking to join it");
+        *self = Self::new(self.start, self.port)?;
+        self.facts.refusal = Some(refused);
+        Ok(None)
     }
 }
 
@@ -418,6 +435,15 @@ fn inspect(start: &Start<'_>) -> anyhow::Result<(Directory, bool)> {
         contents,
     };
     Ok((directory, is_empty))
+}
+
+async fn discard_snapshot(start: &Start<'_>) -> anyhow::Result<()> {
+    tracing::info!("discarding the restored snapshot, because the cluster is already running");
+    let (dir, disk) = (&start.config.data_dir, &start.env.disk);
+    // If the process is killed after the rename, the next start discards it as an unfinished restore.
+    disk.rename(&Layout::Member.under(dir), &Layout::Restoring.under(dir))?;
+    disk.sync_dir(dir)?;
+    discard_staged(start).await
 }
 
 async fn discard_staged(start: &Start<'_>) -> anyhow::Result<()> {

@@ -1,7 +1,8 @@
 //! Asks the listed members for their leader's member list.
 
 use super::Start;
-use futures_util::TryFutureExt;
+use futures_util::{StreamExt, TryFutureExt};
+use futures_util::stream::FuturesUnordered;
 use quorate_directory::InitialCluster;
 use quorate_directory::start::{Facts, Peer, lists_as_new};
 use quorate_proto::peer;
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// Asks each listed member once, until one knows a leader.
+/// Asks each listed member once.
 pub(super) async fn find_cluster(
     start: &Start<'_>,
     initial: &InitialCluster,
@@ -25,22 +26,41 @@ pub(super) async fn find_cluster(
     } else {
         time_limit = time_limit.max(start.config.request_timeout());
     }
-    let mut errors = BTreeMap::new();
-    for Peer { name, urls } in Peer::others_in(initial) {
-        let confirmed = async {
-            let roster = ask_roster(start, &urls, time_limit).await?;
-            facts.pass.was_added |= lists_as_new(initial, &roster);
-            confirm(start, roster, time_limit).await
-        };
-        match confirmed.await {
-            Ok(roster) => {
-                facts.round.roster = Some(Ok(roster));
-                return;
-            }
-            Err(why) => errors.insert(format!("{name} at {}", urls.join(",")), why),
-        };
+    let listed = Peer::others_in(initial).into_iter();
+    let listed = listed.map(|it| (format!("{} at {}", it.name, it.urls.join(",")), it.urls));
+    let (roster, lists) = find_leader(start, listed.collect(), time_limit).await;
+    facts.pass.was_added |= lists.iter().any(|it| lists_as_new(initial, it));
+    facts.round.roster = Some(roster);
+}
+
+/// Asks all `contacts` at once, until one knows a leader. Each has a label and peer URLs.
+///
+/// Returns the leader's member list or each contact's error, and the lists of the contacts that know no leader.
+pub(super) async fn find_leader(
+    start: &Start<'_>,
+    contacts: Vec<(String, Vec<String>)>,
+    time_limit: Duration,
+) -> (
+    Result<peer::RosterResponse, BTreeMap<String, String>>,
+    Vec<peer::RosterResponse>,
+) {
+    let mut asked = FuturesUnordered::new();
+    for (label, urls) in contacts {
+        asked.push(async move {
+            let own = ask_roster(start, &urls, time_limit).await;
+            let confirmed = async { confirm(start, own.clone()?, time_limit).await }.await;
+            (label, own, confirmed)
+        });
     }
-    facts.round.roster = Some(Err(errors));
+    let (mut errors, mut lists) = (BTreeMap::new(), Vec::new());
+    while let Some((label, own, confirmed)) = asked.next().await {
+        match confirmed {
+            Ok(roster) => return (Ok(roster), lists),
+            Err(why) => errors.insert(label, why),
+        };
+        lists.extend(own);
+    }
+    (Err(errors), lists)
 }
 
 /// The member list, confirmed by the leader that `roster` names.
@@ -71,7 +91,7 @@ pub(super) async fn ask_roster(
     urls: &[String],
     time_limit: Duration,
 ) -> Result<peer::RosterResponse, String> {
-    let mut client = start.peer(urls);
+    let mut client = start.asker.client(urls);
     // The leader asks a quorum before it answers.
     let call = client.roster(quorate_raft::roster_request()).map_err(|status| match status.code() {
         Code::Unimplemented => Status::unimplemented(

@@ -1,8 +1,8 @@
-//! How a member starts. `serve.rs` has the phases, and [`mod@decide`] is the first of them.
+//! How a member starts. `serve.rs` has the phases, and [`decide`] is the first of them.
 //!
 //! | file | what |
 //! |---|---|
-//! | [`mod@decide`] | the loop that asks, waits and stages until the member can start |
+//! | [`decide`] | the loop that asks, waits and stages until the member may vote |
 //! | `consensus_task` | the task that opens the data directory and runs consensus |
 //! | [`context`] | the context shared by all steps |
 //! | [`discovery`] [`stateful_set`] | finds the members when no flag lists them |
@@ -19,10 +19,10 @@
 //! | [`first_user`] | a root password that applies before the first client |
 //! | [`peer_url`] | a peer URL that differs from the registered one |
 
-pub(crate) mod archive_repair;
+mod archive_repair;
 mod ask;
 mod auto_restore;
-pub(crate) mod consensus_task;
+mod consensus_task;
 mod context;
 mod decide;
 mod discovery;
@@ -38,6 +38,9 @@ pub(crate) mod provisional;
 pub(crate) mod revocations;
 pub mod stateful_set;
 
+pub use ask::Asker;
+pub(crate) use consensus_task::ConsensusTask;
 pub use context::{Recovery, Start};
-pub use decide::{decide, has_member};
+pub(crate) use decide::Starter;
+pub use decide::has_member;
 pub use lost_directory::DirectoryId;

@@ -2,9 +2,7 @@
 //! removed for its silence.
 
 use super::Start;
-use super::join::{ask_roster, confirm};
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use super::join::{ask_roster, confirm, find_leader};
 use quorate_base::config::Config;
 use quorate_base::env::Env;
 use quorate_base::types::HexId;
@@ -47,38 +45,6 @@ pub(super) fn request(config: &Config, peer_urls: Vec<String>, incarnation: u64)
     }
 }
 
-/// The leader's member list. Any contact can name the leader.
-async fn find_leader(start: &Start<'_>, contacts: &[String]) -> Result<RosterResponse, Entry> {
-    let (limit, mut asked) = (start.config.request_timeout(), FuturesUnordered::new());
-    for url in contacts {
-        // This member's own port is open, but has no member list.
-        if !start.config.advertise_peer_urls.contains(url) {
-            asked.push(async move {
-                match ask_roster(start, std::slice::from_ref(url), limit).await {
-                    Ok(roster) => (url, true, confirm(start, roster, limit).await),
-                    Err(why) => (url, false, Err(why)),
-                }
-            });
-        }
-    }
-    let (mut is_running, mut errors) = (false, Vec::new());
-    while let Some((url, is_member, roster)) = asked.next().await {
-        match roster {
-            Ok(roster) => return Ok(roster),
-            Err(why) => errors.push(format!("{url}: {why}")),
-        }
-        is_running |= is_member;
-    }
-    errors.sort();
-    Err(match (is_running, errors.join("; ")) {
-        (true, errors) => Entry::NotYet(format!("no leader answers ({errors})")),
-        (false, errors) if errors.is_empty() => {
-            Entry::Nothing("--join lists no other member".to_owned())
-        }
-        (false, errors) => Entry::Nothing(format!("no member answers ({errors})")),
-    })
-}
-
 /// Asks for admission once.
 pub(super) async fn ask(start: &Start<'_>, incarnation: u64) -> anyhow::Result<Entry> {
     let config = start.config;
@@ -92,11 +58,21 @@ pub(super) async fn ask(start: &Start<'_>, incarnation: u64) -> anyhow::Result<E
     urls.extend(config.initial_cluster.iter().flat_map(|it| it.1.clone()));
     urls.sort();
     urls.dedup();
-    Ok(match find_leader(start, &urls).await {
-        Ok(roster) => {
-            (ask_leader(start, &roster, &request).await).map_or_else(Entry::NotYet, Entry::Admitted)
+    // This member's own port is open, but has no member list.
+    urls.retain(|url| !config.advertise_peer_urls.contains(url));
+    let contacts = Vec::from_iter(urls.into_iter().map(|url| (url.clone(), vec![url])));
+    let (errors, lists) = match find_leader(start, contacts, config.request_timeout()).await {
+        (Ok(roster), _) => {
+            let admitted = ask_leader(start, &roster, &request).await;
+            return Ok(admitted.map_or_else(Entry::NotYet, Entry::Admitted));
         }
-        Err(entry) => entry,
+        (Err(errors), lists) => (errors, lists),
+    };
+    let errors = Vec::from_iter(errors.iter().map(|(url, why)| format!("{url}: {why}")));
+    Ok(match errors.join("; ") {
+        errors if !lists.is_empty() => Entry::NotYet(format!("no leader answers ({errors})")),
+        errors if errors.is_empty() => Entry::Nothing("--join lists no other member".to_owned()),
+        errors => Entry::Nothing(format!("no member answers ({errors})")),
     })
 }
 
@@ -110,7 +86,7 @@ async fn ask_leader(
     }
     let leader = roster.members.iter().find(|it| it.id == roster.leader);
     let urls = &leader.ok_or("the leader is changing")?.peer_urls;
-    let (limit, mut client) = (start.config.request_timeout(), start.peer(urls));
+    let (limit, mut client) = (start.config.request_timeout(), start.asker.client(urls));
     let answer = quorate_raft::ask(limit, client.admit(request.clone())).await;
     let answer = answer.into_result()?;
     match (answer.member, answer.reason.as_str()) {
@@ -125,11 +101,7 @@ async fn ask_leader(
             HexId(answer.member)
         ));
     }
-    Ok(Joining {
-        cluster: roster.cluster_id,
-        node: answer.member,
-        members: roster.members.into_iter().map(Into::into).collect(),
-    })
+    Ok(Joining::of(roster, answer.member))
 }
 
 /// Deletes the data of this directory's former member, once the new member has caught up and has its role.

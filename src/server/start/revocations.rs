@@ -12,7 +12,7 @@ use quorate_base::env::tasks::TaskSet;
 use quorate_base::layout::Layout;
 use quorate_base::tls::KeptRevocations;
 use quorate_diagnosis::Certificates;
-use quorate_node::StartMode;
+use quorate_directory::start::StartMode;
 use quorate_proto::peer::RevocationRecordsRequest;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -28,25 +28,25 @@ const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Runs before consensus starts. Returns the peer URLs of the members that are only worth asking after that, with
 /// [`ask_once`], because they start together with this one. Work that must outlast the start goes into `late`.
-pub(crate) async fn inherit(
+pub(super) async fn inherit(
     start: &Start<'_>,
     mode: &StartMode,
     tls: &Certificates,
     late: &mut TaskSet<()>,
 ) -> anyhow::Result<Vec<Vec<String>>> {
+    let (mut others, (_, me)) = (mode.members(), mode.identity());
+    others.remove(&me);
+    let others = Vec::from_iter(others.into_values().map(|it| it.peer_urls));
     match mode {
         _ if tls.trusts().next().is_none() => Ok(Vec::new()),
-        StartMode::Restart { .. } => Ok(Vec::new()),
-        StartMode::Bootstrap(new) | StartMode::RestoredByHand(new) => {
+        StartMode::Restart(..) => Ok(Vec::new()),
+        StartMode::Found(..) => {
             let archived = Box::pin(archived(start, tls, late)).await;
             read_records(start, tls, archived).await?;
-            let others = new.members.iter().filter(|it| *it.0 != new.node);
-            Ok(others.map(|it| it.1.peer_urls.clone()).collect())
+            Ok(others)
         }
-        StartMode::Join(joining) => {
+        StartMode::Join(_) => {
             read_records(start, tls, KeptRevocations::default()).await?;
-            let others = joining.members.iter().filter(|it| it.id != joining.node);
-            let others = Vec::from_iter(others.map(|it| it.peer_urls.clone()));
             let time_limit = start.config.request_timeout();
             while !ask(start, &others, tls, time_limit).await? {
                 (start.progress).set_stage("asking the other members for their revocations");
@@ -73,7 +73,10 @@ async fn ask(
     time_limit: Duration,
 ) -> anyhow::Result<bool> {
     let asked = members.iter().map(|urls| async move {
-        let mut client = start.peer(urls).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let mut client = start
+            .asker
+            .client(urls)
+            .max_decoding_message_size(ANSWER_BYTES_MAX);
         let call = client.revocation_records(RevocationRecordsRequest {});
         match timeout(time_limit, call).await.ok()? {
             Ok(answer) => Some(answer.into_inner().records),

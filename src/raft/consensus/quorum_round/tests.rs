@@ -113,7 +113,7 @@ fn links(network: &MemoryNetwork) -> Links {
     };
     let times = LinkTimes::from_election_timeout(TIMEOUT);
     let (disk, nowhere) = (Env::real().disk, "/nonexistent/peers.json".into());
-    let pins = Pins::open(me, [].into(), disk, nowhere, Worker::inline()).unwrap();
+    let pins = Pins::open(me, (0, 0), [].into(), disk, nowhere, Worker::inline()).unwrap();
     Links::new(
         pins,
         Arc::new(network.clone()),

@@ -231,8 +231,8 @@ struct Inner {
     initial_members: BTreeSet<NodeId>,
     /// Set once Raft is running, which is after the port opens.
     registry: OnceLock<Box<dyn MemberRegistry>>,
-    origin: OnceLock<u64>,
-    process: OnceLock<u64>,
+    origin: u64,
+    process: u64,
     moved_to: OnceLock<Vec<String>>,
     may_found: AtomicBool,
     /// The history that was read from the member's files. It is used until the registry is set.
@@ -298,6 +298,7 @@ impl Pins {
     /// Reads the pins of a data directory; a missing file is an empty table.
     pub fn open(
         me: SelfIdentity,
+        (origin, process): (u64, u64),
         initial_members: BTreeSet<NodeId>,
         disk: Arc<dyn Disk>,
         path: PathBuf,
@@ -325,8 +326,8 @@ impl Pins {
                 me,
                 initial_members,
                 registry: OnceLock::new(),
-                origin: OnceLock::new(),
-                process: OnceLock::new(),
+                origin,
+                process,
                 moved_to: OnceLock::new(),
                 may_found: AtomicBool::new(false),
                 stored_account: Mutex::default(),
@@ -366,25 +367,14 @@ impl Pins {
         running.unwrap_or_else(|| self.inner.stored_account.lock().committed.clone())
     }
 
-    /// Records which backup this member restored before it bootstrapped its cluster.
-    pub fn set_origin(&self, origin: u64) {
-        // Called once; a second call would change nothing.
-        self.inner.origin.set(origin).ok();
-    }
-
-    /// The value from [`Self::set_origin`], or 0 if no backup was restored.
+    /// Identifies the backup that this member restored before it bootstrapped its cluster, or is 0.
     pub fn origin(&self) -> u64 {
-        self.inner.origin.get().copied().unwrap_or(0)
+        self.inner.origin
     }
 
-    /// Sets the random number that distinguishes this process from one that runs with a copy of its
-    /// data directory. Only the first call has an effect.
-    pub fn set_process(&self, process: u64) {
-        self.inner.process.set(process).ok();
-    }
-
+    /// The random number that distinguishes this process from one that runs with a copy of its data directory.
     pub(crate) fn process(&self) -> u64 {
-        self.inner.process.get().copied().unwrap_or(0)
+        self.inner.process
     }
 
     /// Announces these peer URLs with every call to a peer from now on. They can be set only once.

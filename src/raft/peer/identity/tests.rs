@@ -13,7 +13,15 @@ const ME: SelfIdentity = SelfIdentity {
 
 fn pins(dir: &Path, worker: Worker) -> Pins {
     let disk = Env::real().disk;
-    Pins::open(ME, [1, 2, 3].into(), disk, dir.join("peers.json"), worker).unwrap()
+    Pins::open(
+        ME,
+        (0, 0),
+        [1, 2, 3].into(),
+        disk,
+        dir.join("peers.json"),
+        worker,
+    )
+    .unwrap()
 }
 
 /// The headers of a call from `peer` to node `to`.
@@ -21,7 +29,7 @@ fn headers(peer: SelfIdentity, to: NodeId) -> MetadataMap {
     let dir = tempfile::tempdir().unwrap();
     let disk = Env::real().disk;
     let path = dir.path().join("peers.json");
-    let pins = Pins::open(peer, [].into(), disk, path, Worker::inline()).unwrap();
+    let pins = Pins::open(peer, (0, 0), [].into(), disk, path, Worker::inline()).unwrap();
     let call = IdentityHeaders::new(pins, to)
         .call(Request::new(()))
         .unwrap();

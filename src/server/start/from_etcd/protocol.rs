@@ -10,7 +10,7 @@
 //! its own `--initial-cluster`. A secret from etcd's data wouldn't do, because a member that lags can lack it.
 
 use crate::start::Start;
-use crate::start::ask::{TIMEOUT, get, read_json};
+use crate::start::ask::{TIMEOUT, read_json};
 use crate::start::fetch::Fetched;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -115,13 +115,8 @@ pub(super) async fn copy_state(
         start.worker.clone(),
         into.to_owned(),
     );
-    let names = get(
-        start,
-        &from.urls,
-        &format!("/quorate/state?{ticket}"),
-        TIMEOUT,
-    )
-    .await?;
+    let path = format!("/quorate/state?{ticket}");
+    let names = start.asker.get(&from.urls, &path, TIMEOUT).await?;
     ensure!(
         names.status != StatusCode::FORBIDDEN,
         "it has not reached this member's peer URL yet"
@@ -133,12 +128,8 @@ pub(super) async fn copy_state(
         report(done * 1000 / names.len() as u64)?;
         let copied = async {
             let path = format!("/quorate/state/{name}?{ticket}");
-            copy_file(
-                get(start, &from.urls, &path, TIMEOUT).await?,
-                name,
-                &mut writer,
-            )
-            .await
+            let file = start.asker.get(&from.urls, &path, TIMEOUT).await?;
+            copy_file(file, name, &mut writer).await
         };
         copied
             .await

@@ -77,7 +77,7 @@ impl<'a> Takeover<'a> {
                 etcd: etcd_dir.cluster(),
                 end: (etcd_dir.end().term, etcd_dir.end().index),
                 origin: None,
-                ticket_hash: Some(Sha256::digest(ticket.as_bytes())),
+                ticket_hash: Sha256::digest(ticket.as_bytes()),
             },
             new_cluster,
             ticket,
@@ -103,9 +103,11 @@ impl<'a> Takeover<'a> {
     pub(in crate::start) fn admit(&self, peer: &Peer, answer: &Answer) {
         if let Answer::Etcd(theirs) = answer
             && (theirs.cluster, theirs.etcd) == (self.status.cluster, self.status.etcd)
-            && let Some(hash) = theirs.ticket_hash
         {
-            self.server.admitted.lock().insert(peer.urls.clone(), hash);
+            self.server
+                .admitted
+                .lock()
+                .insert(peer.urls.clone(), theirs.ticket_hash);
         }
     }
 

@@ -2,9 +2,8 @@
 
 use super::others::{Others, Port, call_timeout};
 use super::pods::Pods;
-use super::size::{Kubernetes, Size};
-use crate::start::{Start, newcomer};
-use anyhow::Context;
+use super::size::Size;
+use crate::start::newcomer;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_base::config::Config;
@@ -15,27 +14,14 @@ use quorate_proto::peer::admit_request::Kind;
 use std::error::Error;
 use tokio::time::timeout;
 
-pub(in crate::start) struct Arrival {
-    others: Others,
-    kubernetes: Kubernetes,
-}
-
-impl Arrival {
-    pub(in crate::start) fn new(start: &Start<'_>) -> anyhow::Result<Self> {
-        let set = Deployment::of(start.config).stateful_set();
-        let set = set.context("there is no StatefulSet")?;
-        let (others, kubernetes) = (Others::of(start, set)?, Kubernetes::new(set, start.env)?);
-        (start.progress).set_stage("asking Kubernetes and the other pods about the cluster");
-        Ok(Self { others, kubernetes })
-    }
-
+impl Others {
     /// Reads the set's size. A pod that `joins_as` an empty directory's incarnation also asks for admission.
     pub(in crate::start) async fn ask(
         &self,
         config: &Config,
         joins_as: Option<u64>,
     ) -> Result<Set, String> {
-        let (pods, size) = (&self.others.pods, self.kubernetes.size().await);
+        let (pods, size) = (&self.pods, self.kubernetes.size().await);
         let size = size.map_err(|error| format!("{error:#}"))?;
         let members = (size.wanted.clone()).map(|pod| (pods.name(pod), pods.peer_urls(pod)));
         let others = size.all().filter(|pod| *pod != pods.me);
@@ -45,9 +31,9 @@ impl Arrival {
                 token: config.initial_cluster_token.clone(),
                 name: pods.name(pods.me),
             },
-            others: others.map(|pod| peer(pods, pod)).collect(),
+            others: others.map(|pod| pods.peer(pod)).collect(),
             admissions: match joins_as {
-                Some(incarnation) => ask_all(&self.others, config, &size, incarnation).await,
+                Some(incarnation) => ask_all(self, config, &size, incarnation).await,
                 None => Vec::new(),
             },
         })
@@ -60,11 +46,7 @@ pub(in crate::start) fn lower_pods(config: &Config) -> anyhow::Result<Vec<Peer>>
         return Ok(Vec::new());
     };
     let pods = Pods::of(set, config)?;
-    Ok((0..pods.me).map(|pod| peer(&pods, pod)).collect())
-}
-
-fn peer(pods: &Pods, pod: u32) -> Peer {
-    Peer::new(&pods.name(pod), &pods.peer_urls(pod))
+    Ok((0..pods.me).map(|pod| pods.peer(pod)).collect())
 }
 
 /// Asks all other pods for admission, and returns early once the leader responds.
@@ -98,7 +80,7 @@ async fn ask_all(
 }
 
 async fn ask(others: &Others, config: &Config, pod: u32, request: peer::AdmitRequest) -> Admission {
-    let mut client = others.client(pod);
+    let mut client = others.asker.client(&others.pods.peer_urls(pod));
     let answer = match timeout(call_timeout(config), client.admit(request)).await {
         Ok(Ok(answer)) => answer.into_inner(),
         // Something else serves the port, such as etcd. It may have data, so this pod must not bootstrap.

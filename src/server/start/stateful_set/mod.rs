@@ -25,9 +25,9 @@ mod recovery;
 mod size;
 mod votes;
 
-pub(super) use arrival::{Arrival, lower_pods};
+pub(super) use arrival::lower_pods;
 pub use departure::{follow, leave_if_unwanted};
-pub(super) use others::call_timeout;
-pub(crate) use pods::likely_peers;
+pub(super) use others::{Others, call_timeout};
+pub(super) use pods::likely_peers;
 pub use recovery::advise_on_size;
 pub(super) use recovery::check_before_forcing;

@@ -1,22 +1,16 @@
-//! Calls to the other pods during startup.
+//! How a starting pod reaches Kubernetes and the other pods.
 
 use super::pods::Pods;
+use super::size::Kubernetes;
 use crate::start::Start;
-use crate::start::fetch::fetch;
-use http::Request;
-use http::header::HOST;
-use http_body_util::Empty;
-use quorate_base::config::{Config, StatefulSet};
+use crate::start::ask::{Asker, get_on};
+use anyhow::Context;
+use quorate_base::config::Config;
 use quorate_base::env::Network;
 use quorate_base::env::network::without_security;
-use quorate_base::types::ClusterId;
-use quorate_proto::peer::InspectRequest;
-use quorate_proto::peer::peer_client::PeerClient;
-use quorate_raft::{AddressBook, LinkTimes, anonymous_client};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::transport::Channel;
 
 /// The timeout for a call, in election timeouts. The leader consults a quorum first, and may change the membership.
 const CALL_ELECTION_TIMEOUTS: u32 = 5;
@@ -36,51 +30,30 @@ pub(super) enum Port {
     Open,
 }
 
-pub(super) struct Others {
-    pub pods: Pods,
-    book: AddressBook,
+pub(in crate::start) struct Others {
+    pub(super) pods: Pods,
+    pub(super) kubernetes: Kubernetes,
+    pub(super) asker: Asker,
+    /// Doesn't use the peer certificates.
     plain: Arc<dyn Network>,
-    /// Uses the peer certificates.
-    network: Arc<dyn Network>,
-    election_timeout: Duration,
 }
 
 impl Others {
-    pub(super) fn of(start: &Start<'_>, set: &StatefulSet) -> anyhow::Result<Self> {
+    pub(in crate::start) fn of(start: &Start<'_>) -> anyhow::Result<Self> {
+        let set = start.config.stateful_set.as_ref();
+        let set = set.context("there is no StatefulSet")?;
         Ok(Self {
             pods: Pods::of(set, start.config)?,
-            book: AddressBook::new(start.config.peer_dial.clone()),
+            kubernetes: Kubernetes::new(set, start.env)?,
+            asker: start.asker.clone(),
             plain: start.env.network.clone(),
-            network: start.peer_env.network.clone(),
-            election_timeout: start.config.election_timeout,
         })
-    }
-
-    fn addresses(&self, pod: u32) -> Vec<String> {
-        self.book.addresses(&self.pods.peer_urls(pod))
-    }
-
-    pub(super) fn client(&self, pod: u32) -> PeerClient<Channel> {
-        let times = LinkTimes::from_election_timeout(self.election_timeout);
-        anonymous_client(self.network.clone(), self.addresses(pod), times)
-    }
-
-    /// Returns `None` if the pod doesn't respond or isn't a member yet.
-    pub(super) async fn cluster_of(&self, pod: u32) -> Option<ClusterId> {
-        let mut client = self.client(pod);
-        let asked = quorate_raft::ask(
-            self.election_timeout * CALL_ELECTION_TIMEOUTS,
-            client.inspect(InspectRequest::default()),
-        );
-        let answer = asked.await.answer()?;
-        // In term 0, an initial member hasn't seen an election yet, so its cluster doesn't really exist.
-        (answer.term > 0).then_some(answer.cluster_id)
     }
 
     /// Probes a pod's peer port, and waits up to `limit` for each step.
     pub(super) async fn port(&self, pod: u32, limit: Duration) -> Port {
         let mut best = Port::Unreachable;
-        for address in self.addresses(pod) {
+        for address in self.asker.book.addresses(&self.pods.peer_urls(pod)) {
             best = best.max(self.port_at(&address, limit).await);
         }
         best
@@ -93,14 +66,12 @@ impl Others {
         if !matches!(connected.await, Ok(Ok(_))) {
             return Port::Unreachable;
         }
-        let stream = match timeout(limit, self.network.connect(address)).await {
+        let stream = match timeout(limit, self.asker.network.connect(address)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(_)) => return Port::Rejects,
             Err(_) => return Port::Open,
         };
-        let request = Request::get("/version").header(HOST, "quorate");
-        let request = request.body(Empty::new()).expect("the request is constant");
-        match timeout(limit, fetch(stream, request)).await {
+        match timeout(limit, get_on(stream, "/version")).await {
             Ok(Ok(_)) => Port::Open,
             Err(_) if without_tls.is_none() => Port::Open,
             // Silence after the TLS handshake counts as a rejection too. The other pod is still checking this pod's

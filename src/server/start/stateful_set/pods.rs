@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use quorate_base::config::{Config, StatefulSet};
+use quorate_directory::start::Peer;
 
 #[derive(Clone, Debug)]
 pub(super) struct Pods {
@@ -50,6 +51,10 @@ impl Pods {
         urls.collect()
     }
 
+    pub(super) fn peer(&self, ordinal: u32) -> Peer {
+        Peer::new(&self.name(ordinal), &self.peer_urls(ordinal))
+    }
+
     /// The ordinal of the pod with these peer URLs, or `None` if it isn't in this set.
     pub(super) fn ordinal(&self, peer_urls: &[String]) -> Option<u32> {
         peer_urls.iter().find_map(|url| {
@@ -63,7 +68,7 @@ impl Pods {
 
 /// The URLs at which other members are likely to be: those in `--initial-cluster` and `--join`, and those of the set's first pods.
 /// The latter are needed because the Helm chart lists no members.
-pub(crate) fn likely_peers(config: &Config) -> Vec<String> {
+pub(in crate::start) fn likely_peers(config: &Config) -> Vec<String> {
     const FIRST_PODS: u32 = 5;
     let pods = config
         .stateful_set

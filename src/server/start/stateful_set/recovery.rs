@@ -1,9 +1,10 @@
 //! A set without a quorum: either it has too few pods, or one pod must force a new cluster.
 
-use super::others::{Others, Port};
+use super::others::{Others, Port, call_timeout};
 use super::pods::Pods;
 use super::size::Kubernetes;
 use crate::start::Start;
+use crate::start::ask::PATH;
 use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -31,22 +32,17 @@ pub(in crate::start) fn check_before_forcing(
     cluster: ClusterId,
 ) -> anyhow::Result<Option<PodCheck>> {
     let config = start.config;
-    let Some(set) = config
-        .stateful_set
-        .as_ref()
-        .filter(|_| config.force_new_cluster)
-    else {
+    if config.stateful_set.is_none() || !config.force_new_cluster {
         return Ok(None);
-    };
-    let clients = Arc::new((Others::of(start, set)?, Kubernetes::new(set, start.env)?));
-    let check: PodCheck = Box::new(move || objection(clients.clone(), cluster).boxed());
+    }
+    let (others, limit) = (Arc::new(Others::of(start)?), call_timeout(config));
+    let check: PodCheck = Box::new(move || objection(others.clone(), cluster, limit).boxed());
     Ok(Some(check))
 }
 
-async fn objection(clients: Arc<(Others, Kubernetes)>, cluster: ClusterId) -> Option<String> {
-    let (others, kubernetes) = &*clients;
+async fn objection(others: Arc<Others>, cluster: ClusterId, limit: Duration) -> Option<String> {
     let pods = &others.pods;
-    let wanted = match kubernetes.size().await {
+    let wanted = match others.kubernetes.size().await {
         Ok(size) => size.wanted,
         Err(error) => return Some(format!("waiting for the list of pods: {error:#}")),
     };
@@ -56,7 +52,7 @@ async fn objection(clients: Arc<(Others, Kubernetes)>, cluster: ClusterId) -> Op
     let mut probes = Vec::new();
     for pod in wanted {
         if pod != pods.me {
-            probes.push(probe(others, pod));
+            probes.push(probe(&others, pod, limit));
         }
     }
     let mut missing = Vec::new();
@@ -83,9 +79,13 @@ async fn objection(clients: Arc<(Others, Kubernetes)>, cluster: ClusterId) -> Op
 }
 
 /// A pod's name, its peer port and its cluster.
-async fn probe(others: &Others, pod: u32) -> (String, Port, Option<ClusterId>) {
-    let (port, cluster) = tokio::join!(others.port(pod, PROBE_TIMEOUT), others.cluster_of(pod));
-    (others.pods.name(pod), port, cluster)
+async fn probe(others: &Others, pod: u32, limit: Duration) -> (String, Port, Option<ClusterId>) {
+    let peer = others.pods.peer(pod);
+    let (port, answer) = tokio::join!(
+        others.port(pod, PROBE_TIMEOUT),
+        others.asker.ask(&peer, PATH, limit)
+    );
+    (peer.name, port, answer.ok().and_then(|it| it.founded()))
 }
 
 /// Keeps `advice` up to date while the set is too small for a quorum, as after a reinstall with a lower replica count.
