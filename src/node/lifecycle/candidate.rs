@@ -2,7 +2,7 @@
 
 use super::join::{check_origin, claim_and_join, claim_late};
 use super::peers::Peers;
-use super::start_mode::Startup;
+use super::startup::Startup;
 use anyhow::{Context, ensure};
 use quorate_base::config::Config;
 use quorate_base::env::Randomness;

@@ -9,7 +9,7 @@
 //! for a pod: its [`PodCheck`] must also account for every other pod.
 
 use super::progress::Progress;
-use super::start_mode::PodCheck;
+use super::startup::PodCheck;
 use crate::Deployment;
 use anyhow::Context;
 use futures_util::future::join_all;

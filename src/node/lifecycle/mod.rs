@@ -3,7 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | [`run`](mod@run) | all steps, from opening the directory to the last flush |
-//! | [`start_mode`] | what the loop of a start has decided and prepared |
+//! | [`startup`] | what the loop of a start has decided and prepared |
 //! | [`candidate`] | the calls that a member makes before its first vote |
 //! | [`join`] | claims a member's ID in the cluster's log |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
@@ -48,7 +48,7 @@ mod repair;
 mod repair_time;
 mod run;
 mod scrub;
-mod start_mode;
+mod startup;
 mod state;
 
 pub use candidate::Candidate;
@@ -62,4 +62,4 @@ pub use peer_port::{Pages, PeerPort};
 pub use progress::Progress;
 pub use run::{Running, Wiring, run};
 pub(crate) use scrub::RepairCheck;
-pub use start_mode::{PodCheck, Startup};
+pub use startup::{PodCheck, Startup};

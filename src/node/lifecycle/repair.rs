@@ -6,7 +6,7 @@ use super::force_new_cluster::{self, Others};
 use super::peer_port::PeerPort;
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
-use super::start_mode::Startup;
+use super::startup::Startup;
 use super::state::{open_snapshots, state_dir};
 use super::{divergence, new_address};
 use crate::conflict;

@@ -13,7 +13,7 @@ use super::progress::Progress;
 use super::recovery::Recovery;
 use super::repair::Repair;
 use super::scrub::Scrubber;
-use super::start_mode::Startup;
+use super::startup::Startup;
 use super::state::{State, state_dir};
 use super::{evacuation, file_system, force_new_cluster, initial_check, new_address};
 use crate::availability::Relayed;

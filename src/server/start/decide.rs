@@ -381,7 +381,8 @@ impl<'a> Starter<'a> {
         // Release their locks and threads.
         (self.restorer, self.takeover, self.pods, self.archive) = (None, None, None, None);
         self.port.show(Answer::Starting(cluster), None);
-        self.founders = Box::pin(revocations::inherit(start, &mode, start.certificates, late)).await?;
+        self.founders =
+            Box::pin(revocations::inherit(start, &mode, start.certificates, late)).await?;
         let is_new = mode.needed().is_some();
         let raft = self
             .raft

@@ -1,8 +1,8 @@
 //! Asks the listed members for their leader's member list.
 
 use super::Start;
-use futures_util::{StreamExt, TryFutureExt};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryFutureExt};
 use quorate_directory::InitialCluster;
 use quorate_directory::start::{Facts, Peer, lists_as_new};
 use quorate_proto::peer;
