@@ -4,7 +4,7 @@ use crate::harness::auth::{get, put};
 use crate::harness::process::{Place, Server, serve};
 use crate::harness::terminal::Terminal;
 use crate::harness::watching::{Watching, single, words};
-use crate::harness::{Cluster, eventually, http};
+use crate::harness::{Cluster, TIMEOUT, eventually, http};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
@@ -216,6 +216,29 @@ async fn voter_whose_disk_hangs_loses_its_vote_and_serves_again_as_a_replica() {
     cluster.voters_become(&[leader, other, 3]).await;
     cluster.gates[hung].release();
     cluster.put(hung, "k", "2").await;
+}
+
+#[tokio::test]
+async fn voter_whose_repair_is_stuck_loses_its_vote_although_it_stopped_cleanly() {
+    // A member that is merely away would keep its vote for longer than this test waits.
+    let mut cluster = Cluster::with_replicas(1, TIMEOUT / 8).await;
+    cluster.put(2, "k", "before").await;
+    cluster.stop(2);
+    // Only the other members can tell it where its log ended.
+    let member = cluster.data_dir(2).join("member");
+    std::fs::remove_dir_all(member.join("log")).unwrap();
+    std::fs::remove_file(member.join("seal")).unwrap();
+    cluster.cuts.hold_responses(2, 0);
+    cluster.cuts.hold_responses(2, 1);
+    cluster.cuts.hold_responses(2, 3);
+    cluster.start(2);
+    eventually("some progress", async || {
+        (cluster.glance(2).await?.repairs?.progress > 0).then_some(())
+    })
+    .await;
+    cluster.voters_become(&[0, 1, 3]).await;
+    cluster.cuts.heal();
+    cluster.put(2, "k", "v").await;
 }
 
 #[tokio::test]
