@@ -83,6 +83,21 @@ impl Opinions {
             .rev()
             .find_map(|it| witnesses(me, it, voters, &self.sources))
     }
+
+    /// One of `witnesses` that can confirm the copy by itself, preferably one that no write waits for.
+    pub(super) fn one_witness(
+        &self,
+        me: NodeId,
+        witnesses: &BTreeSet<NodeId>,
+        voters: &BTreeSet<NodeId>,
+    ) -> Option<NodeId> {
+        let source = |node| first_source(node, &self.sources);
+        let independent = witnesses
+            .iter()
+            .copied()
+            .filter(|it| source(*it) != source(me));
+        independent.min_by_key(|it| voters.contains(it))
+    }
 }
 
 /// Returns the members that confirm the state that `me` has copied: those that have the same hash, and whose state
@@ -158,6 +173,16 @@ mod tests {
         }
         // The source itself has changed since.
         assert_eq!(judge(&[(3, 1)]), Agreement::Outliers(vec![1]));
+    }
+
+    #[test]
+    fn single_witness_has_another_origin_and_is_a_replica_if_possible() {
+        let opinions = Opinions {
+            sources: [(3, 1), (4, 1)].into(),
+            ..Opinions::default()
+        };
+        let one = |last| opinions.one_witness(3, &(1..=last).collect(), &(1..=3).collect());
+        assert_eq!([1, 4, 5].map(one), [None, Some(2), Some(5)]);
     }
 
     #[test]

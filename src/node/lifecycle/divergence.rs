@@ -176,6 +176,7 @@ impl Scrubber {
     async fn confirm_copy(&self) {
         let copy = || (self.pins.copy_of(), self.consensus.snapshots_installed());
         let (mut pause, mut seen) = (ALARM_CHECK_INTERVAL, Some(copy()));
+        let mut is_first = true;
         while self.pins.copy_of().is_some() {
             sleep(pause).await;
             // Continue only if `copy()` hasn't changed since the last iteration. A snapshot's source is recorded just
@@ -192,7 +193,10 @@ impl Scrubber {
                 continue;
             };
             // The hashes above cover only rows that commands have changed, so also compare hashes of the stored rows.
-            members.retain(|it| asked.contains(&it.0));
+            // That reads all data, so ask a single member first.
+            let one = opinions.one_witness(me, &asked, &voters);
+            let one = one.filter(|_| std::mem::take(&mut is_first));
+            members.retain(|it| one.map_or_else(|| asked.contains(&it.0), |one| one == it.0));
             let begun = Instant::now();
             let rows = initial_check::hashes(store, &members, &self.links, &self.worker).await;
             let is_confirmed =
