@@ -340,6 +340,25 @@ async fn forcing_waits_if_the_archive_has_a_shorter_history_of_its_own() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn forcing_waits_for_the_operator_if_the_archive_is_unreadable() {
+    let mut site = Site::new(1, 1);
+    site.start(&[0]);
+    site.put_and_archive("k").await;
+    site.cluster.stop(0);
+    site.set_readable(false);
+    let forced = |config| Config {
+        force_new_cluster: true,
+        ..config
+    };
+    site.start_with(0, forced(site.cluster.config(0)));
+    let (_, config) = held_back(&site, 0, "could lose writes").await;
+    site.cluster.stop(0);
+    site.start_with(0, forced(config));
+    site.has(0, "k").await;
+}
+
+#[tokio::test]
 async fn proof_names_a_fork_whose_revisions_were_reused_before_the_first_upload() {
     let mut site = Site::new(1, 1);
     site.start(&[0]);

@@ -21,6 +21,8 @@ const FAILURES_MAX: u32 = 5;
 pub(super) struct Comparison {
     pub successor: Option<Heir>,
     pub shortfall: Option<Shortfall>,
+    /// The check has given up.
+    pub has_failed: bool,
 }
 
 /// Holds `None` until the bucket has answered.
@@ -109,7 +111,10 @@ impl Reader {
                     Err(_) if failures < FAILURES_MAX => failures += 1,
                     Err(error) => {
                         tracing::warn!(%error, "cannot check whether the archive has newer data than this member");
-                        sender.send_replace(Some(Comparison::default()));
+                        sender.send_replace(Some(Comparison {
+                            has_failed: true,
+                            ..Comparison::default()
+                        }));
                         return;
                     }
                 }
@@ -128,6 +133,7 @@ impl Reader {
         Ok(Comparison {
             successor,
             shortfall,
+            has_failed: false,
         })
     }
 }

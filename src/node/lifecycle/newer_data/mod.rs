@@ -3,7 +3,7 @@
 //! * If a restored cluster has taken over its cluster's peer URLs, the member waits. It learns that from its [`peers`]
 //!   or the [`archive`]. If they don't answer, it starts anyway after a moment, and keeps asking. It uploads nothing
 //!   until the archive has answered, because an upload would make the restored cluster look like a test restore.
-//! * If the archive has writes that the member lacks, `--force-new-cluster` waits.
+//! * If the archive has writes that the member lacks, or can't be read, `--force-new-cluster` waits.
 //!
 //! `--keep-own-data` overrides both. Its value names the data that is given up, so a flag that stays in a unit file
 //! doesn't apply to the next accident.
@@ -20,6 +20,7 @@ use super::progress::{Progress, Successor};
 use peers::{Neighbors, Round};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
+use quorate_base::types::Position;
 use quorate_raft::Consensus;
 use std::future::pending;
 use std::time::Duration;
@@ -36,6 +37,8 @@ const FORCE_WAIT: Duration = Duration::from_secs(10);
 pub(super) struct Lookout {
     pub(super) archive: ArchiveCheck,
     neighbors: Option<Neighbors>,
+    /// The end of the log, if `--force-new-cluster` can apply.
+    last: Option<Position>,
 }
 
 impl Lookout {
@@ -55,6 +58,7 @@ impl Lookout {
         Ok(Self {
             archive: ArchiveCheck::start(config, bucket_env, own.clone(), reach)?,
             neighbors: Some(Neighbors::new(config, peer_env, own, files)),
+            last: reach.map(|it| it.last),
         })
     }
 
@@ -93,7 +97,9 @@ impl Lookout {
 
     /// Returns if a peer or a bucket that was silent at the start shows a successor. The member must then start again.
     pub(super) async fn until_superseded(self, consensus: &Consensus, progress: &Progress) {
-        let Self { archive, neighbors } = self;
+        let Self {
+            archive, neighbors, ..
+        } = self;
         let from_archive = async { archive.answer().await.successor.map(Successor::in_archive) };
         let from_peers = async move { neighbors?.keep_asking(consensus).await };
         let successor = tokio::select! {
@@ -108,10 +114,13 @@ impl Lookout {
 
     /// Why `--force-new-cluster` must wait, if it must.
     pub(super) async fn objection_to_forcing(&self, config: &Config) -> Option<String> {
-        let Ok(comparison) = timeout(FORCE_WAIT, self.archive.answer()).await else {
-            tracing::warn!(
-                "cannot compare this member with the archive, which may have newer writes; forcing anyway"
-            );
+        let answer = timeout(FORCE_WAIT, self.archive.answer()).await;
+        let Some(comparison) = answer.ok().filter(|it| !it.has_failed) else {
+            let code = text::unread_code(self.last?);
+            if !config.keep_own_data.contains(&code) {
+                return Some(text::unread(config, code));
+            }
+            tracing::warn!("--keep-own-data: continuing without a comparison with the archive");
             return None;
         };
         if let Some(heir) = comparison.successor {

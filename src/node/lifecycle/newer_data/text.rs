@@ -4,12 +4,26 @@ use crate::Deployment;
 use crate::lifecycle::progress::Successor;
 use quorate_archive::succession::{Heir, Shortfall};
 use quorate_base::config::Config;
+use quorate_base::types::Position;
 use quorate_directory::keep_own_setting;
 
 pub(super) fn shortfall_code(shortfall: Shortfall) -> String {
     format!(
         "archive-{:x}-{}",
         shortfall.line.random, shortfall.archived.revision
+    )
+}
+
+/// Forcing extends the log, so the code doesn't apply to a later accident.
+pub(super) fn unread_code(last: Position) -> String {
+    format!("archive-unread-{}-{}", last.term, last.index)
+}
+
+pub(super) fn unread(config: &Config, code: String) -> String {
+    format!(
+        "--force-new-cluster could lose writes: this member cannot read the archive, which may have newer ones. Make the \
+         archive readable, and restart this member. To continue with only this member's data, add {}",
+        keep_own_setting(config, code)
     )
 }
 
