@@ -218,6 +218,10 @@ part_applications() {
     applications_story quorate
 }
 
+part client-parts full alone "runs three copies of a program that uses every part of the Rust client, on Quorate and etcd, and audits them"
+prepare_client-parts() { needs_etcd; }
+part_client-parts() { test_client_parts; }
+
 part faults full shared "tests malformed input, idle watchers, many leases, undo with watchers, and fsync before every reply"
 prepare_faults() { build_optimized; }
 part_faults() { "$OPTIMIZED_LAB" faults; }

@@ -86,3 +86,20 @@ test_services() {
     wait "$beside"
     grep -h 'jobs have a total' target/test/services/*.log
 }
+
+# The first run on each store has only faults of the program. The second adds faults of the cluster.
+test_client_parts() {
+    local parts="$TARGET/debug/examples/parts" store nemesis name journal
+    mkdir -p target/test/services
+    export QUORATE_BIN="$TARGET/debug/quorate" LAB_BIN="$TARGET/debug/quorate-lab"
+    for store in quorate etcd; do
+        for nemesis in '' kill-leader,isolate-leader,lose-response,delay-write; do
+            name="parts-$store${nemesis:+-failover}"
+            journal="target/test/services/$name.journal"
+            rm -rf "$journal" "target/test/services/$name"
+            test_program "$name" --cluster "$store" ${nemesis:+--nemesis "$nemesis"} --copies 3 \
+                --check "${parts@Q} audit $journal" -- "$parts" run "$journal" || die "$(cat "target/test/services/$name.log")"
+            has_line "$name" '^Passed: '
+        done
+    done
+}

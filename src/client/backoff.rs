@@ -23,6 +23,8 @@ pub struct Backoff {
     longest: Duration,
     /// How long the pauses stay at `shortest`.
     grace: Duration,
+    /// A pause is the time since the first failure, divided by this.
+    fraction: u32,
     /// When the first and the latest attempt failed.
     outage: Option<(Instant, Instant)>,
 }
@@ -40,6 +42,7 @@ impl Backoff {
             shortest,
             longest: longest.max(shortest),
             grace: Duration::ZERO,
+            fraction: FRACTION,
             outage: None,
         }
     }
@@ -51,9 +54,13 @@ impl Backoff {
         }
     }
 
-    /// The pauses of a caller that keeps losing a race against other clients.
+    /// The pauses of a caller that keeps losing a race against other clients. They do double, because every attempt
+    /// slows the others down.
     pub(super) fn of_conflicts() -> Self {
-        Self::between(SHORTEST, LONGEST)
+        Self {
+            fraction: 1,
+            ..Self::between(SHORTEST, LONGEST)
+        }
     }
 
     /// The pause after an attempt that has just failed. Jitter shortens it by up to half.
@@ -62,7 +69,7 @@ impl Backoff {
         let ongoing = self.outage.filter(|(_, latest)| now - *latest < NEW_OUTAGE);
         let first = ongoing.map_or(now, |(first, _)| first);
         self.outage = Some((first, now));
-        let full = (now - first).saturating_sub(self.grace) / FRACTION;
+        let full = (now - first).saturating_sub(self.grace) / self.fraction;
         let full = full.clamp(self.shortest, self.longest);
         let jitter = u32::try_from(randomness.next_u64() % 512).unwrap_or_default();
         full - full * jitter / 1024

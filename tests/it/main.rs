@@ -53,6 +53,7 @@ mod metrics;
 mod metrics_reference;
 mod one_way;
 mod overload;
+mod parts;
 mod range_stream;
 mod reclaim;
 mod replicas;

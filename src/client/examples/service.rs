@@ -6,7 +6,7 @@
 
 use quorate_client::{Client, Job, Queue};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -18,22 +18,10 @@ const PACE: Duration = Duration::from_millis(500);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let app = Client::from_env().await?.prefix("service/");
-    let (jobs, config) = (app.queue("jobs"), app.mirror("config/").await?);
-    let work = async {
-        loop {
-            let is_draining =
-                (config.current()?.get(STATE)).is_some_and(|it| it.value == "draining");
-            if is_draining && jobs.backlog().await.is_ok_and(|it| it.is_empty()) {
-                return Ok(());
-            }
-            if let Ok(job) = timeout(TTL, jobs.claim(TTL)).await {
-                finish(job?).await;
-            }
-        }
-    };
+    let jobs = app.queue("jobs");
     tokio::select! {
         failed = create(&app, &jobs) => failed,
-        drained = work => drained,
+        drained = work(&app, &jobs) => drained,
     }
 }
 
@@ -55,6 +43,24 @@ async fn create(app: &Client, jobs: &Queue<i64>) -> Result<()> {
             }
         }
     }
+}
+
+/// Does jobs until the service is draining, and none is left.
+async fn work(app: &Client, jobs: &Queue<i64>) -> Result<()> {
+    let mut config = app.mirror("config/").await?;
+    while (config.current()?.get(STATE)).is_none_or(|it| it.value != "draining") {
+        tokio::select! {
+            job = jobs.claim(TTL) => finish(job?).await,
+            changed = config.changed() => drop(changed?),
+        }
+    }
+    while !jobs.backlog().await.is_ok_and(|it| it.is_empty()) {
+        match jobs.try_claim(TTL).await {
+            Ok(Some(job)) => finish(job).await,
+            Ok(None) | Err(_) => sleep(PACE).await,
+        }
+    }
+    Ok(())
 }
 
 /// After an error, the job is delivered again.
