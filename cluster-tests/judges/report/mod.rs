@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`page`] [`timeline`] | the report's files; the page's chart |
 //! | [`latency`] `picture` | the chart's latency plots; drawing along a time axis |
+//! | [`proof`] | the calls that prove a program's mistake |
 //! | [`groups`] | the order and the headings of groups of findings |
 //! | [`tree`] | findings as ✔ and ✘ |
 //! | [`verdict`] | the one-sentence verdict on a run, and its terminal output |
@@ -17,6 +18,7 @@ pub mod groups;
 pub mod latency;
 pub mod page;
 mod picture;
+pub mod proof;
 pub mod recovery;
 pub mod summary;
 #[cfg(test)]

@@ -292,13 +292,21 @@ impl Report<'_> {
             let (class, name) = (escaped(&finding.judge), escaped(&finding.promise));
             format!("<testcase classname=\"{class}\" name=\"{name}\">{outcome}</testcase>\n")
         });
+        // A tested program can fail while every judge passes.
+        let has_failed = self.program.is_some() && self.overall == Overall::Failed;
+        let program = has_failed.then(|| {
+            let failure = format!("<failure message=\"{}\"/>", escaped(&self.sentence));
+            format!(
+                "<testcase classname=\"program\" name=\"The run passes\">{failure}</testcase>\n"
+            )
+        });
         format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"quorate-lab\" tests=\"{}\" failures=\"{}\" errors=\"{}\" skipped=\"{}\">\n{}</testsuite>\n",
-            self.findings.len(),
-            count(Verdict::Failed),
+            self.findings.len() + usize::from(has_failed),
+            count(Verdict::Failed) + usize::from(has_failed),
             count(Verdict::Unknown),
             count(Verdict::NotApplicable) + count(Verdict::Known),
-            cases.collect::<String>()
+            cases.chain(program).collect::<String>()
         )
     }
 }

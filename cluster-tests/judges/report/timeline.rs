@@ -20,8 +20,27 @@ const LETTER: u64 = 11;
 /// If a member doesn't respond for this long, its lane in the chart shows a gap.
 const SILENCE: u64 = SECOND / 2;
 
-/// A row's label, and its periods with their tooltips.
-pub type Lane = (&'static str, Vec<(u64, u64, String)>);
+/// A row's label, and its bars. Later bars are drawn over earlier ones.
+pub type Lane = (String, Vec<Bar>);
+
+/// A period in a row of a program's chart.
+#[derive(Clone, Debug)]
+pub struct Bar {
+    pub period: (u64, u64),
+    pub paint: Paint,
+    /// The tooltip.
+    pub title: String,
+}
+
+/// What a [`Bar`] shows.
+#[derive(Clone, Copy, Debug)]
+pub enum Paint {
+    Running,
+    Holding,
+    /// A fault that hit a copy. It is drawn below the copy's other bars, with this label.
+    Fault(&'static str),
+    Trouble,
+}
 
 /// The chart of the laboratory's own clients.
 pub fn timeline(recording: &Recording, findings: &[Finding]) -> String {
@@ -32,18 +51,61 @@ pub fn timeline(recording: &Recording, findings: &[Finding]) -> String {
     })
 }
 
-/// The chart of a tested program's calls, with a row for each kind of trouble.
+/// The chart of a tested program's calls, with a row for each copy and for each kind of trouble.
 pub fn program_timeline(recording: &Recording, marks: &[Mark], lanes: &[Lane]) -> String {
     let chart = chart(recording, marks, |picture| {
-        for (label, periods) in lanes {
-            picture.margin(picture.top + 14, label);
-            for (from, to, title) in periods {
-                picture.bar((*from, *to), (picture.top, BAR), "violation", title);
-            }
-            picture.top += LANE;
+        for (label, bars) in lanes {
+            lane(picture, label, bars);
         }
     });
-    chart.replacen("<details>", "<p><small>The last rows show writes with an unknown outcome, leases that expired, and gaps in watches.</small></p>\n<details>", 1)
+    let legend = "<p><small>A copy is pale blue while it runs, and bright blue while it holds a lock or leads. The faults that hit it \
+                  are orange. The last rows show findings, writes with an unknown outcome, leases that expired, and gaps in \
+                  watches.</small></p>\n<details>";
+    chart.replacen("<details>", legend, 1)
+}
+
+fn lane(picture: &mut Picture, label: &str, bars: &[Bar]) {
+    let top = picture.top;
+    picture.margin(top + 14, label);
+    // The first free column of each row of faults.
+    let mut rows: Vec<u64> = Vec::new();
+    for bar in bars {
+        let (place, class) = match bar.paint {
+            Paint::Running => ((top, BAR), "follower"),
+            Paint::Holding => ((top, BAR), "leader"),
+            Paint::Trouble => ((top, BAR), "violation"),
+            Paint::Fault(name) => {
+                let top =
+                    top + LANE * (1 + labeled(picture, &mut rows, bar.period, name, top + LANE));
+                ((top + 15, 5), "cut")
+            }
+        };
+        picture.bar(bar.period, place, class, &bar.title);
+    }
+    picture.top += LANE * (1 + rows.len() as u64) + if rows.is_empty() { 0 } else { 4 };
+}
+
+/// Writes the label of a period in the first row below `top` that has room for it, and returns that row.
+fn labeled(
+    picture: &mut Picture,
+    rows: &mut Vec<u64>,
+    (from, to): (u64, u64),
+    label: &str,
+    top: u64,
+) -> u64 {
+    let (first, last) = (picture.column(from), picture.column(to));
+    let width = label.chars().count() as u64 * LETTER;
+    // If a label would run past the right edge, align its end with the end of the period.
+    let (anchor, class, left) = match first + width > COLUMNS {
+        true => (last.max(width), "fault end", last.saturating_sub(width)),
+        false => (first, "fault", first),
+    };
+    let free = rows.iter().position(|free| *free <= left.min(first));
+    let row = free.unwrap_or(rows.len());
+    rows.resize(rows.len().max(row + 1), 0);
+    rows[row] = last.max(left + width) + LETTER;
+    picture.text((anchor, top + row as u64 * LANE + 11), class, label);
+    row as u64
 }
 
 fn chart(recording: &Recording, marks: &[Mark], last_rows: impl FnOnce(&mut Picture)) -> String {
@@ -88,20 +150,9 @@ fn faults(picture: &mut Picture, windows: &[&Window]) {
     // The first free column of each row.
     let mut rows: Vec<u64> = Vec::new();
     for (label, windows) in kinds {
-        let first = picture.column(began(&windows));
-        let last = picture.column(windows.iter().map(|it| it.ended).max().unwrap_or(0));
-        let width = label.chars().count() as u64 * LETTER;
-        // If a label would run past the right edge, align its end with the end of its last bar.
-        let (anchor, class, left) = match first + width > COLUMNS {
-            true => (last.max(width), "fault end", last.saturating_sub(width)),
-            false => (first, "fault", first),
-        };
-        let free = rows.iter().position(|free| *free <= left.min(first));
-        let row = free.unwrap_or(rows.len());
-        rows.resize(rows.len().max(row + 1), 0);
-        rows[row] = last.max(left + width) + LETTER;
-        let top = picture.top + row as u64 * LANE;
-        picture.text((anchor, top + 11), class, &label);
+        let ended = windows.iter().map(|it| it.ended).max().unwrap_or(0);
+        let (period, top) = ((began(&windows), ended), picture.top);
+        let top = top + LANE * labeled(picture, &mut rows, period, &label, top);
         for window in windows {
             let period = (window.began, window.ended);
             picture.bar(period, (top + 15, 5), family(&window.fault), &title(window));

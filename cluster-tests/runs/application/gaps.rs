@@ -71,7 +71,9 @@ fn delays(
     // from a silent member.
     let is_overdue = |it: &Event| delivery(watcher, it).is_none() && due(it) + LATE < closed;
     let has_failed = closed < end && (watcher.is_broken || owed(closed).any(is_overdue));
-    let is_successor = |it: &&Watcher| it.span == watcher.span && it.opened + LATE >= closed;
+    let is_successor = |it: &&Watcher| {
+        (it.copy, &it.span) == (watcher.copy, &watcher.span) && it.opened + LATE >= closed
+    };
     let successors = Vec::from_iter(later.iter().take_while(|_| has_failed).filter(is_successor));
     let until = match has_failed {
         true => successors.first().map_or(end, |it| it.opened.max(closed)),
@@ -80,7 +82,7 @@ fn delays(
     let reads = calls[calls.partition_point(|it| it.ended < closed)..].iter();
     let reads = reads
         .take_while(|_| has_failed)
-        .filter(|it| it.error.is_none());
+        .filter(|it| it.error.is_none() && it.copy == watcher.copy);
     let reads = Vec::from_iter(reads.filter(|it| !it.reads.is_empty()));
     let delays = owed(until).filter_map(|event| {
         let learned = delivery(watcher, event).or_else(|| {

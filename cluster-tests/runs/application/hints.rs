@@ -1,9 +1,8 @@
 //! The usual mistakes of etcd's clients, as far as the traffic shows them.
 
-use super::gaps::Gap;
 use super::traffic::Traffic;
 use lab_judges::report::figures::SECOND;
-use lab_judges::report::text::{counted, in_seconds};
+use lab_judges::report::text::in_seconds;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -20,15 +19,19 @@ pub(super) struct Hint {
     pub(super) fix: String,
 }
 
-pub(super) fn hints(traffic: &Traffic, gaps: &[Gap], members: usize) -> Vec<Hint> {
+pub(super) fn hints(traffic: &Traffic, members: usize) -> Vec<Hint> {
     let mut hints = Vec::new();
     let mut hint = |name, seen: String, fix: &str| {
         let fix = fix.to_owned();
         hints.push(Hint { name, seen, fix });
     };
     let connections = || traffic.connections.iter();
-    let reached = BTreeSet::from_iter(connections().map(|it| it.node));
-    if let (Some(node), 1, 2..) = (reached.first(), reached.len(), members) {
+    let links = BTreeSet::from_iter(connections().map(|it| (it.copy, it.node)));
+    let copies = BTreeSet::from_iter(links.iter().map(|it| it.0));
+    if let Some((_, node)) = links.first()
+        && links.len() == copies.len()
+        && members > 1
+    {
         hint(
             "one-endpoint",
             format!(
@@ -65,21 +68,11 @@ pub(super) fn hints(traffic: &Traffic, gaps: &[Gap], members: usize) -> Vec<Hint
              the metadata hasleader: true.",
         );
     }
-    if let missed @ 1.. = gaps.iter().map(|it| it.missed).sum() {
-        hint(
-            "missed-events",
-            format!(
-                "The program never learned of {} that it watched for.",
-                counted(missed, "change", "changes")
-            ),
-            "When a watch ends, watch again from the revision after the last event. If that is compacted, read the keys first.",
-        );
-    }
     if connections().any(|it| it.is_unreadable) {
         hint(
             "not-plain-http",
             "A connection could not be read, probably because the program tried TLS.".to_owned(),
-            "This cluster has no TLS, so use it only when ETCDCTL_CACERT is set.",
+            "Use TLS only when ETCDCTL_CACERT is set. To test with TLS, add --secure.",
         );
     }
     hints

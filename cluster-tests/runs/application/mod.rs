@@ -16,6 +16,7 @@
 //! | `transcript` | each copy's decoded calls, and the faults that hit it |
 //! | `truth` | the events and the ends of leases, as the members report them |
 //! | `gaps` `hints` | compare the two; find the usual mistakes |
+//! | `findings` `mistakes` | prove the program's bugs; decide which fail the run, and show them |
 //! | `outcome` | whether the run passed, failed or proves too little |
 //! | `view` | the summary, and the report's section |
 
@@ -23,6 +24,7 @@ mod check;
 mod child;
 mod copies;
 pub mod faults;
+mod findings;
 mod frames;
 mod gaps;
 mod gateway;
@@ -31,6 +33,7 @@ mod hints;
 mod http;
 mod keeper;
 mod log;
+mod mistakes;
 mod outcome;
 mod secure;
 mod stream;
@@ -70,6 +73,7 @@ use lab_judges::report::Report;
 use lab_judges::report::verdict::{Overall, breaks_safety, first_things};
 use lab_judges::schedule::written::{CALM_MS, duration};
 use lab_judges::workload::Workload;
+use mistakes::Policy;
 use outcome::{Evidence, is_test_runner};
 use secure::Secure;
 use std::path::Path;
@@ -78,7 +82,7 @@ use std::time::Duration;
 use tap::Taps;
 use tokio::signal::unix::{Signal, signal};
 use tokio::sync::{oneshot, watch};
-use tokio::time::{interval, sleep};
+use tokio::time::interval;
 use view::View;
 
 /// The keys of the laboratory's own clients.
@@ -116,13 +120,7 @@ pub struct Arguments {
 }
 
 fn allowances() -> clap::builder::PossibleValuesParser {
-    let names = [
-        "unfenced-write",
-        "lost-update",
-        "applied-twice",
-        "stale-view",
-    ];
-    clap::builder::PossibleValuesParser::new(names.into_iter().chain([EXIT]))
+    clap::builder::PossibleValuesParser::new(findings::NAMES.into_iter().chain([EXIT]))
 }
 
 /// Runs the program under the plan's faults and its own. Returns whether it passed, or [`Inconclusive`] if it neither
@@ -189,7 +187,7 @@ pub async fn run(
     recording.about.namespace = namespace::current();
     recording.about.load = machine_load();
     recording.about.interrupted = !is_complete(&recording, ending);
-    let view = View::new(&traffic, &truth, ending, plan.nodes);
+    let view = View::new(&traffic, &truth, ending, plan.nodes, Policy::of(arguments));
     let (overall, is_safe) = tokio::task::block_in_place(|| {
         conclude(arguments, is_timed, &recording, (&view, &aftermath), dir)
     })?;
@@ -356,11 +354,19 @@ fn conclude(
         planned: recording.schedule.steps.len() + aftermath.owed,
         check: aftermath.check,
         findings: &findings,
+        has_mistake: view.mistakes.failure().is_some(),
+        needs_transcript: arguments.copies.is_some(),
         has_trouble: !about.trouble.is_empty(),
         may_be_cut_off: !is_timed && is_test_runner(&arguments.command),
     }
     .verdict();
-    let first = first_things(&findings, about);
+    let mut first = first_things(&findings, about);
+    let is_safe = !findings.iter().any(breaks_safety);
+    // If the cluster broke a promise, the program's mistake can be a consequence.
+    if let Some(mistake) = view.mistakes.failure().filter(|_| is_safe) {
+        let cluster = first.replacen("Safety", "The cluster's safety", 1);
+        first = format!("{mistake} {cluster}");
+    }
     let remark = disturbance
         .map(|what| format!("The program {what}, which can get in the way of the judges."));
     let checked = aftermath.check.map(|it| format!(" {it}."));
@@ -394,7 +400,7 @@ fn conclude(
     view.lines().iter().for_each(|it| println!("  {it}"));
     println!("again:   {}", about.command);
     println!("report:  {}", report.write(dir)?.display());
-    Ok((overall, !findings.iter().any(breaks_safety)))
+    Ok((overall, is_safe))
 }
 
 /// Prints the faults as they begin, and ends the run when the program has ended.

@@ -24,6 +24,10 @@ pub(super) struct Evidence<'a> {
     /// The result of `--check`, if it ran.
     pub(super) check: Option<Check>,
     pub(super) findings: &'a [Finding],
+    /// Whether a finding about the program fails the run.
+    pub(super) has_mistake: bool,
+    /// Whether the run promises to look for such findings.
+    pub(super) needs_transcript: bool,
     /// Whether something went wrong with the run itself, such as a fault that couldn't be injected.
     pub(super) has_trouble: bool,
     /// Whether the program is probably meant to end by itself.
@@ -34,7 +38,7 @@ impl Evidence<'_> {
     /// The verdict, and a sentence that explains it, if the summary needs one.
     pub(super) fn verdict(self) -> (Overall, String) {
         let overall = match () {
-            () if self.findings.iter().any(breaks_safety) => Overall::Failed,
+            () if self.has_mistake || self.findings.iter().any(breaks_safety) => Overall::Failed,
             () if self.ending.stop == Some(Stop::Interrupted) => Overall::Troubled,
             () if !self.ending.is_success() => Overall::Failed,
             () if self.check.is_some_and(|it| it != Check::Passed) => Overall::Failed,
@@ -58,6 +62,12 @@ impl Evidence<'_> {
         };
         if watchers.is_empty() && calls.iter().all(|it| it.error.is_some()) {
             return Some("None of its calls succeeded.".to_owned());
+        }
+        if self.needs_transcript && self.traffic.transcript.is_incomplete {
+            return Some(
+                "Some of its traffic could not be recorded, so no finding could be proven."
+                    .to_owned(),
+            );
         }
         let until = last_use.min(self.ending.at);
         let met = self.faults.iter().filter(|began| **began < until).count();
@@ -114,6 +124,8 @@ mod tests {
             watchers: vec![Watcher::default()],
             ..Traffic::default()
         };
+        let mut unrecorded = call(25, None);
+        unrecorded.transcript.is_incomplete = true;
         let passed = Finding::passed("set", "", 1, "");
         let open = [Finding {
             verdict: Verdict::Unknown,
@@ -133,21 +145,26 @@ mod tests {
             planned: 2,
             check: None,
             findings: &[passed],
+            has_mistake: false,
+            needs_transcript: true,
             has_trouble: false,
             may_be_cut_off: false,
         };
         let with = |traffic| Evidence { traffic, ..good };
         let ended = |ending| Evidence { ending, ..good };
-        let suite = Evidence {
-            may_be_cut_off: true,
-            ..good
+        let but = |change: fn(&mut Evidence<'_>)| {
+            let mut evidence = good;
+            change(&mut evidence);
+            evidence
         };
+        let suite = but(|it| it.may_be_cut_off = true);
         let cases = [
             (good, Passed),
             (with(&watching), Passed),
             (with(&silent), Vacuous),
             (with(&early), Vacuous),
             (with(&refused), Vacuous),
+            (with(&unrecorded), Vacuous),
             (ended(ending(15, None, Some(0))), Vacuous),
             (ended(ending(30, time, None)), Vacuous),
             (ended(ending(30, None, Some(1 << 8))), Failed),
@@ -164,13 +181,8 @@ mod tests {
                 Passed,
             ),
             (Evidence { planned: 3, ..good }, Vacuous),
-            (
-                Evidence {
-                    findings: &[],
-                    ..good
-                },
-                Vacuous,
-            ),
+            (but(|it| (it.has_mistake, it.planned) = (true, 3)), Failed),
+            (but(|it| it.findings = &[]), Vacuous),
             (
                 Evidence {
                     findings: &open,
@@ -178,13 +190,7 @@ mod tests {
                 },
                 Undecided,
             ),
-            (
-                Evidence {
-                    has_trouble: true,
-                    ..good
-                },
-                Troubled,
-            ),
+            (but(|it| it.has_trouble = true), Troubled),
         ];
         for (number, (evidence, expected)) in cases.into_iter().enumerate() {
             assert_eq!(evidence.verdict().0, expected, "case {number}");

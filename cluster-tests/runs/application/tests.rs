@@ -277,9 +277,7 @@ fn hints_need_evidence() {
         if let Some(at) = ping_at {
             talk.frame((at, Side::Program), (6, 0), 0, &[0; 8]);
         }
-        let names = hints(&talk.read(100, end), &[], 3)
-            .into_iter()
-            .map(|it| it.name);
+        let names = hints(&talk.read(100, end), 3).into_iter().map(|it| it.name);
         assert_eq!(Vec::from_iter(names), expected);
     }
 }
@@ -290,7 +288,7 @@ fn gaps_of(watchers: Vec<Watcher>, calls: Vec<Call>) -> Vec<(u64, u64, u64, u64)
         at: second * SECOND,
         revision: second.cast_signed(),
         key: "k".into(),
-        is_delete: false,
+        ..Event::default()
     };
     let traffic = Traffic {
         watchers,

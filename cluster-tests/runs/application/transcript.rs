@@ -133,8 +133,6 @@ pub(super) struct Strike {
     pub(super) copy: usize,
     pub(super) began: u64,
     pub(super) ended: u64,
-    /// The index in `Transcript::exchanges` of the call that it was aimed at.
-    pub(super) exchange: Option<usize>,
     /// What happened, such as "froze copy 2 while it held sched/leader".
     pub(super) text: String,
 }

@@ -32,12 +32,21 @@ pub(super) struct Truth {
     revision: i64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Event {
     pub(super) at: u64,
     pub(super) revision: i64,
     pub(super) key: Bytes,
     pub(super) is_delete: bool,
+    pub(super) value: Bytes,
+    pub(super) lease: i64,
+    pub(super) version: i64,
+}
+
+impl Event {
+    pub(super) fn is_creation(&self) -> bool {
+        self.version == 1
+    }
 }
 
 pub(super) struct Follower {
@@ -118,6 +127,9 @@ impl Source {
                         revision: pair.mod_revision,
                         key: Bytes::copy_from_slice(&pair.key),
                         is_delete,
+                        value: Bytes::copy_from_slice(&pair.value),
+                        lease: pair.lease,
+                        version: pair.version,
                     });
                 }
             }

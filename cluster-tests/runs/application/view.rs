@@ -1,15 +1,17 @@
 //! What the program saw: as a summary for the terminal, as a section of the report, and as JSON.
 
 use super::child::Ending;
+use super::findings::{Holding, examine};
 use super::gaps::{Gap, gaps};
 use super::hints::{Hint, hints};
+use super::mistakes::{Mistakes, Policy};
 use super::traffic::{Call, Traffic};
 use super::truth::Truth;
 use lab_judges::record::recording::Recording;
 use lab_judges::report::figures::percentile;
 use lab_judges::report::latency::{Drawn, Mark};
 use lab_judges::report::text::{counted, escaped, grouped, in_seconds, shortened};
-use lab_judges::report::timeline::{Lane, program_timeline};
+use lab_judges::report::timeline::{Bar, Lane, Paint, program_timeline};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -21,6 +23,8 @@ const LINES_MAX: usize = 5;
 pub(super) struct View<'a> {
     pub(super) traffic: &'a Traffic,
     pub(super) ending: Ending,
+    pub(super) mistakes: Mistakes,
+    holdings: Vec<Holding>,
     gaps: Vec<Gap>,
     expired: Vec<Expired>,
     hints: Vec<Hint>,
@@ -61,7 +65,14 @@ impl Figures {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(traffic: &'a Traffic, truth: &Truth, ending: Ending, members: usize) -> Self {
+    pub(super) fn new(
+        traffic: &'a Traffic,
+        truth: &Truth,
+        ending: Ending,
+        members: usize,
+        policy: Policy<'_>,
+    ) -> Self {
+        let examination = examine(&traffic.transcript, &truth.events);
         let gaps = gaps(traffic, &truth.events, ending.at);
         let expired = traffic.leases.iter().filter_map(|(id, lease)| {
             let at = *truth.lease_ends.get(id)?;
@@ -77,7 +88,9 @@ impl<'a> View<'a> {
         Self {
             traffic,
             ending,
-            hints: hints(traffic, &gaps, members),
+            mistakes: Mistakes::new(examination.mistakes, policy),
+            holdings: examination.holdings,
+            hints: hints(traffic, members),
             gaps,
             expired,
         }
@@ -163,6 +176,7 @@ impl<'a> View<'a> {
             lines.push(format!("hint {}: {}", hint.name, hint.seen));
             lines.push(format!("  fix: {}", hint.fix));
         }
+        lines.extend(self.mistakes.lines());
         lines
     }
 
@@ -170,7 +184,12 @@ impl<'a> View<'a> {
         let unknown = self.unknown_writes().map(|it| {
             json!({"sent": it.sent, "node": it.node, "method": it.method, "key": key(it), "error": it.error.as_ref().map(|it| &it.kind)})
         });
+        let strikes = self.traffic.transcript.strikes.iter().map(|it| {
+            json!({"name": it.kind.name(), "copy": it.copy, "began": it.began, "ended": it.ended, "text": it.text})
+        });
         json!({
+            "findings": self.mistakes.json(),
+            "faults": Vec::from_iter(strikes),
             "succeeded": self.ending.is_success(),
             "ended": self.ending.at,
             "methods": self.methods(),
@@ -229,9 +248,11 @@ impl<'a> View<'a> {
             ]
         });
         [
+            self.mistakes.html(),
             hints.collect(),
             format!("<ul>{}</ul>\n", totals.collect::<String>()),
             self.timeline(recording),
+            self.strikes(),
             table("Calls", "method,calls,failed,median,p99,longest", methods),
             table("Errors by kind", "count,error", errors),
             table(
@@ -260,20 +281,69 @@ impl<'a> View<'a> {
                 Some(_) => Drawn::Unanswered,
             },
         });
+        let trouble = |period, title| bar(period, Paint::Trouble, title);
+        let found = self.mistakes.offenses();
+        let found = found.map(|(step, name)| trouble((step.to, step.to), name.to_owned()));
         let unknown = self.unknown_writes();
-        let unknown = unknown.map(|it| (it.sent, it.ended, format!("{} {}", it.method, key(it))));
+        let unknown =
+            unknown.map(|it| trouble((it.sent, it.ended), format!("{} {}", it.method, key(it))));
         let expired = self.expired.iter();
-        let expired = expired.map(|it| (it.at, it.at, format!("lease {}", it.lease)));
-        let gaps = self
-            .gaps
-            .iter()
-            .map(|it| (it.from, it.to, format!("watch of {}", it.keys)));
-        let lanes: [Lane; 3] = [
-            ("unknown", unknown.collect()),
-            ("expired", expired.collect()),
-            ("gaps", gaps.collect()),
-        ];
+        let expired = expired.map(|it| trouble((it.at, it.at), format!("lease {}", it.lease)));
+        let gaps = self.gaps.iter();
+        let gaps = gaps.map(|it| trouble((it.from, it.to), format!("watch of {}", it.keys)));
+        let mut lanes = self.copies();
+        lanes.extend([
+            ("findings".to_owned(), found.collect()),
+            ("unknown".to_owned(), unknown.collect()),
+            ("expired".to_owned(), expired.collect()),
+            ("gaps".to_owned(), gaps.collect()),
+        ]);
         program_timeline(recording, &Vec::from_iter(marks), &lanes)
+    }
+
+    fn copies(&self) -> Vec<Lane> {
+        let (transcript, end) = (&self.traffic.transcript, self.ending.at);
+        let mut lanes = BTreeMap::<usize, Vec<Bar>>::new();
+        let mut add = |copy, bar| lanes.entry(copy).or_default().push(bar);
+        for it in &transcript.processes {
+            let period = (it.started, it.ended.unwrap_or(end));
+            add(it.copy, bar(period, Paint::Running, "runs".to_owned()));
+        }
+        for it in &self.holdings {
+            let period = (it.from, it.to.unwrap_or(end));
+            add(
+                it.copy,
+                bar(period, Paint::Holding, format!("holds {}", it.lock)),
+            );
+        }
+        for it in &transcript.strikes {
+            let paint = Paint::Fault(it.kind.name());
+            add(it.copy, bar((it.began, it.ended), paint, it.text.clone()));
+        }
+        let lanes = lanes.into_iter();
+        lanes
+            .map(|(copy, bars)| (format!("copy {copy}"), bars))
+            .collect()
+    }
+
+    fn strikes(&self) -> String {
+        let rows = self.traffic.transcript.strikes.iter().map(|it| {
+            let time = format!("{} to {}", in_seconds(it.began), in_seconds(it.ended));
+            vec![time, it.kind.name().to_owned(), it.text.clone()]
+        });
+        table(
+            "Faults that hit the program",
+            "time,fault,what happened",
+            rows,
+        )
+    }
+}
+
+fn bar(period: (u64, u64), paint: Paint, title: String) -> Bar {
+    Bar {
+        period,
+        paint,
+        title,
     }
 }
 

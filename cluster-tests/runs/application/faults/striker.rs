@@ -216,13 +216,7 @@ impl<'a> Striker<'a> {
     }
 
     /// Records a fault that began at `began`. It ends when the result is dropped.
-    fn record(
-        &self,
-        job: &Job,
-        (copy, exchange): (usize, Option<usize>),
-        began: u64,
-        text: String,
-    ) -> Undo<impl FnMut()> {
+    fn record(&self, job: &Job, copy: usize, began: u64, text: String) -> Undo<impl FnMut()> {
         say(began, job.aim.kind, &text);
         let mut log = self.taps.log.lock();
         let strikes = &mut log.traffic.transcript.strikes;
@@ -232,7 +226,6 @@ impl<'a> Striker<'a> {
             copy,
             began,
             ended: began,
-            exchange,
             text,
         });
         Undo(move || {
@@ -246,7 +239,7 @@ impl<'a> Striker<'a> {
         let copy = running.into_iter().min_by_key(|it| draw(job.random, it));
         let copy = copy.context("the copy is not running")?;
         let usual = Duration::from_millis(1000 + job.random % 1500);
-        let record = |text| self.record(job, (copy, None), self.recorder.now(), text);
+        let record = |text| self.record(job, copy, self.recorder.now(), text);
         let pause = sleep(job.length.unwrap_or(usual));
         match job.aim.kind {
             StrikeKind::FreezeCopy => {
@@ -319,10 +312,9 @@ impl<'a> Striker<'a> {
 
     async fn lose_response(&self, job: &Job) -> Result<()> {
         while let Some((caught, call)) = self.catch(job, job.limit).await {
-            let (copy, exchange) = (call.origin.copy, caught.exchange);
             let is_applied = self.release(caught, Fate::LoseResponse).await;
             let text = format!("lost the response to {}", describe(&call));
-            drop(self.record(job, (copy, Some(exchange)), call.sent, text));
+            drop(self.record(job, call.origin.copy, call.sent, text));
             if is_applied {
                 return Ok(());
             }
@@ -334,8 +326,7 @@ impl<'a> Striker<'a> {
         let caught = self.catch(job, job.limit).await;
         let (caught, call) = caught.context("the program did not write in time")?;
         let text = format!("held back {}", describe(&call));
-        let hit = (call.origin.copy, Some(caught.exchange));
-        let _strike = self.record(job, hit, call.sent, text);
+        let _strike = self.record(job, call.origin.copy, call.sent, text);
         match job.length {
             Some(length) => sleep(length).await,
             None => self.overtaken(&caught, &call).await,
@@ -366,8 +357,7 @@ impl<'a> Striker<'a> {
         let _frozen = self.copies.freeze(copy);
         let names = Vec::from_iter(claims.iter().map(|it| it.name.escape_ascii().to_string()));
         let text = format!("froze copy {copy} while it held {}", names.join(" and "));
-        let hit = (copy, caught.as_ref().map(|it| it.0.exchange));
-        let _strike = self.record(job, hit, self.recorder.now(), text);
+        let _strike = self.record(job, copy, self.recorder.now(), text);
         for claim in &claims {
             let ttl = Duration::from_secs(self.taps.log.lock().habits.ttl(claim.lease));
             while began.elapsed() < ttl + EXPIRY_SLACK && !self.has_expired(claim).await {
@@ -422,7 +412,7 @@ impl<'a> Striker<'a> {
         // A member has applied the compaction once it has answered a linearizable read.
         let everywhere = self.members.iter().map(|it| read_at(&it.1, &span));
         join_all(everywhere).await;
-        drop(self.record(job, (copy, None), began, text));
+        drop(self.record(job, copy, began, text));
         Ok(())
     }
 
