@@ -132,6 +132,9 @@ part services ci alone "runs the manual's Rust and Go services through a killed,
 prepare_services() { needs_etcd; needs_go "the Go service"; }
 part_services() { test_services; }
 
+part finding ci alone "checks that a run with three copies names the bug of a leader that doesn't fence its writes"
+part_finding() { test_one_finding; }
+
 part stories ci shared "replays the partition scenarios in cluster-tests/golden"
 part_stories() { "$LAB" script cluster-tests/golden/*.script; }
 
@@ -221,6 +224,10 @@ part_applications() {
 part client-parts full alone "runs three copies of a program that uses every part of the Rust client, on Quorate and etcd, and audits them"
 prepare_client-parts() { needs_etcd; }
 part_client-parts() { test_client_parts; }
+
+part findings full alone "checks that runs with copies find four planted bugs in Rust and Go, and nothing in correct programs or Patroni"
+prepare_findings() { needs_go "the Go services"; need jq; setup_applications; build_optimized; }
+part_findings() { test_findings; }
 
 part faults full shared "tests malformed input, idle watchers, many leases, undo with watchers, and fsync before every reply"
 prepare_faults() { build_optimized; }

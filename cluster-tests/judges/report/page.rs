@@ -90,7 +90,7 @@ impl Report<'_> {
             .zip(lines)
             .map(|(at, (cause, findings))| self.cause(cause, findings, at == 0))
             .collect();
-        if self.overall == Overall::Failed {
+        if self.overall == Overall::Failed && !causes.is_empty() {
             causes += "<p><small>If this is not your store, show this page to its makers before you publish it.</small></p>";
         }
         let section = |title: &str, body: String| match body.is_empty() {

@@ -188,7 +188,7 @@ impl<'a> Case<'_, 'a> {
             Data::NewKeysIn(b"") => "created a key".to_owned(),
             Data::NewKeysIn(folder) => format!("created a key in {}", text(folder)),
         };
-        let remark = format!("It holds {lock}.");
+        let remark = format!("It has won {lock}.");
         let mut steps = loss(self.tenure, self.lost);
         steps.push(words::write(rival.write, rival.change, &remark));
         let remark = format!("It takes effect after copy {}'s write.", rival.write.copy());
@@ -196,10 +196,7 @@ impl<'a> Case<'_, 'a> {
         steps.push(words::offending(first));
         let last = self.late.last();
         if let Some(last) = last.filter(|it| it.write.revision > late.write.revision) {
-            let remark = format!(
-                "This is its write number {} since the loss.",
-                self.late.len()
-            );
+            let remark = format!("This is the last of {} such writes.", self.late.len());
             let last = words::write(last.write, last.change, &remark);
             steps.push(words::offending(last));
         }
@@ -228,14 +225,14 @@ fn named(tenure: &Tenure<'_>) -> String {
 
 fn gain(tenure: &Tenure<'_>) -> Step {
     let (lock, revision) = (named(tenure), tenure.start.revision);
-    let said = format!("gets {lock} (revision {revision}).");
+    let said = format!("wins {lock} (revision {revision}).");
     words::moment(Some(tenure.claim.origin.copy), tenure.start.at, said)
 }
 
 fn loss(tenure: &Tenure<'_>, lost: &Event) -> Vec<Step> {
     let (copy, key) = (tenure.claim.origin.copy, text(&lost.key));
     let said = format!(
-        "ends copy {copy}'s hold on {key} (revision {}).",
+        "takes the key {key} from copy {copy} (revision {}).",
         lost.revision
     );
     vec![gain(tenure), words::moment(None, lost.at, said)]
