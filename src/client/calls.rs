@@ -2,6 +2,7 @@
 
 use super::channel::Channel;
 use super::error::ClientError;
+use super::kv::Kv;
 use super::retry::{Client, Repeat};
 use quorate_base::types::{NAME_TAG, NameTag, REPORTS_PARTIAL};
 use quorate_proto::adoption::adoption_client::AdoptionClient;
@@ -26,11 +27,11 @@ use tonic::{Code, Response};
 /// marked `in prefix` has keys that a view translates.
 macro_rules! calls {
     (
-        $service:ident: $grpc:ident in $package:ident;
+        $service:ident: $grpc:ty, in $package:ident;
         $($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident, $repeat:ident $(in $view:ident)?;)*
     ) => {
-        pub(super) fn $service(channel: Channel) -> $grpc<Channel> {
-            $grpc::new(channel).max_decoding_message_size(usize::MAX)
+        pub(super) fn $service(channel: Channel) -> $grpc {
+            <$grpc>::new(channel).max_decoding_message_size(usize::MAX)
         }
 
         impl Client {$(
@@ -49,7 +50,7 @@ macro_rules! calls {
 }
 
 calls! {
-    kv: KvClient in etcdserverpb;
+    kv: Kv, in etcdserverpb;
     range(RangeRequest) -> RangeResponse, WhileUnavailable in prefix;
     put(PutRequest) -> PutResponse, UnlessSent in prefix;
     delete_range(DeleteRangeRequest) -> DeleteRangeResponse, UnlessSent in prefix;
@@ -58,14 +59,14 @@ calls! {
 }
 
 calls! {
-    lease: LeaseClient in etcdserverpb;
+    lease: LeaseClient<Channel>, in etcdserverpb;
     lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, WhileUnavailable;
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, WhileUnavailable;
     lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, WhileUnavailable in prefix;
 }
 
 calls! {
-    cluster: ClusterClient in etcdserverpb;
+    cluster: ClusterClient<Channel>, in etcdserverpb;
     member_list(MemberListRequest) -> MemberListResponse, WhileUnavailable;
     member_add(MemberAddRequest) -> MemberAddResponse, UnlessSent;
     member_remove(MemberRemoveRequest) -> MemberRemoveResponse, UnlessSent;
@@ -74,7 +75,7 @@ calls! {
 }
 
 calls! {
-    maintenance: MaintenanceClient in etcdserverpb;
+    maintenance: MaintenanceClient<Channel>, in etcdserverpb;
     status(StatusRequest) -> StatusResponse, WhileUnavailable;
     alarm(AlarmRequest) -> AlarmResponse, WhileUnavailable;
     hash_kv(HashKvRequest) -> HashKvResponse, WhileUnavailable;
@@ -84,7 +85,7 @@ calls! {
 }
 
 calls! {
-    auth: AuthClient in etcdserverpb;
+    auth: AuthClient<Channel>, in etcdserverpb;
     auth_enable(AuthEnableRequest) -> AuthEnableResponse, UnlessSent;
     auth_disable(AuthDisableRequest) -> AuthDisableResponse, UnlessSent;
     auth_status(AuthStatusRequest) -> AuthStatusResponse, WhileUnavailable;
@@ -105,7 +106,7 @@ calls! {
 
 // The next four services are Quorate extensions that etcd doesn't have.
 calls! {
-    insight: InsightClient in quorate;
+    insight: InsightClient<Channel>, in quorate;
     /// One page of the keys and folders directly under a prefix, from the member's own state.
     children(ChildrenRequest) -> ChildrenResponse, WhileUnavailable;
     /// Describes the cluster's history.
@@ -129,7 +130,7 @@ calls! {
 }
 
 calls! {
-    teams: TeamsClient in quorate;
+    teams: TeamsClient<Channel>, in quorate;
     /// What each user is doing, summed over all members.
     top(TopRequest) -> TopResponse, WhileUnavailable;
     /// Gives a prefix a quota, or changes its limit.
@@ -142,7 +143,7 @@ calls! {
 }
 
 calls! {
-    upgrade: UpgradeClient in quorate;
+    upgrade: UpgradeClient<Channel>, in quorate;
     /// The feature level, when it will rise, and each member's release.
     upgrade_status(UpgradeRequest) -> UpgradeResponse, WhileUnavailable;
     /// Keeps the feature level until the upgrade is finished.
@@ -152,7 +153,7 @@ calls! {
 }
 
 calls! {
-    adoption: AdoptionClient in adoption;
+    adoption: AdoptionClient<Channel>, in adoption;
     /// Imports a batch of another cluster's history. Sending a batch twice is harmless.
     fill(FillRequest) -> FillResponse, WhileUnavailable;
 }
@@ -168,7 +169,7 @@ impl Client {
         let request = self.prefix.enter(request);
         self.check_size(&request)?;
         self.call(Repeat::UnlessSent, request, |channel, request| async move {
-            let mut messages = kv(channel)
+            let mut messages = KvClient::new(channel)
                 .max_decoding_message_size(self.response_bytes_max)
                 .range_stream(request)
                 .await?

@@ -1,14 +1,13 @@
 //! Convenience methods for a single key, which need no request struct. Keys and values are strings or bytes.
 
-use super::channel::Channel;
 use super::error::{ClientError, WriteError};
 use super::fields::{copy, revision_of, span};
+use super::kv::Kv;
 use super::prefix::Prefix;
 use super::retry::{Client, Repeat};
 use super::transaction::{Check, Is, Op};
 use bytes::Bytes;
 use quorate_base::types::{LeaseId, Revision};
-use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use quorate_proto::mvccpb::KeyValue;
 use tonic::Status;
@@ -46,7 +45,7 @@ impl Client {
             lease,
             ..PutRequest::default()
         };
-        let send = async |mut kv: KvClient<Channel>, request| kv.put(request).await;
+        let send = async |mut kv: Kv, request| kv.put(request).await;
         let response = self.persist(Repeat::UnlessSent, request, send).await?;
         Ok(revision_of(response.header))
     }
@@ -92,7 +91,7 @@ impl Client {
             range_end,
             ..DeleteRangeRequest::default()
         };
-        let send = async |mut kv: KvClient<Channel>, request| kv.delete_range(request).await;
+        let send = async |mut kv: Kv, request| kv.delete_range(request).await;
         Ok(self
             .persist(Repeat::UnlessSent, request, send)
             .await?

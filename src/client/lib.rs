@@ -18,7 +18,7 @@
 //! |---|---|
 //! | [`endpoint`] [`connection`] [`channel`] [`link`] | parsing endpoints; dialing them through the environment's network; HTTP/2; silence |
 //! | [`admission`] [`tap`] [`backoff`] | whether TLS has rejected a connection; what its stream reports; the pauses between attempts |
-//! | [`retry`] [`calls`] [`outcome`] | the client and its retry rules; the table of unary calls; whether a write was applied |
+//! | [`retry`] [`calls`] [`kv`] [`outcome`] | the client and its retry rules; the table of unary calls; the most frequent ones; whether a write was applied |
 //! | [`error`] [`reason`] [`fields`] | why a call failed; the fields of messages |
 //! | [`prefix`] | how a view translates keys |
 //! | [`once`] [`receipt`] [`turns`] | resolving an unknown outcome; the keys for that; taking turns on a key |
@@ -45,6 +45,7 @@ mod fields;
 mod jobs;
 mod json;
 mod keys;
+mod kv;
 mod lease;
 mod link;
 mod lock;

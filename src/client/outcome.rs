@@ -1,8 +1,9 @@
 //! Calls that outlast an election, and know whether a write that failed may have been applied.
 
 use super::calls::kv;
-use super::channel::{Channel, was_never_sent};
+use super::channel::was_never_sent;
 use super::error::{ClientError, WriteError, is_from_member};
+use super::kv::Kv;
 use super::prefix::{Enter, Leave};
 use super::reason::{Reason, is_too_large_to_receive};
 use super::retry::{Client, LAST_TRY, Repeat};
@@ -10,7 +11,6 @@ use super::watch::require_leader;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use std::future::pending;
 use tokio::time::{Instant, timeout_at};
@@ -30,7 +30,7 @@ impl Client {
         &self,
         repeat: Repeat,
         question: Q,
-        send: impl Fn(KvClient<Channel>, Request<Q>) -> Answering,
+        send: impl Fn(Kv, Request<Q>) -> Answering,
     ) -> Result<A, WriteError>
     where
         Q: Clone + Message + Enter,
@@ -87,7 +87,7 @@ impl Client {
     }
 
     pub(super) async fn read(&self, request: RangeRequest) -> Result<RangeResponse, ClientError> {
-        let send = async |mut kv: KvClient<Channel>, request| kv.range(request).await;
+        let send = async |mut kv: Kv, request| kv.range(request).await;
         let outcome = self.persist(Repeat::WhileUnavailable, request, send).await;
         outcome.map_err(WriteError::into_cause)
     }

@@ -1,13 +1,12 @@
 //! Builds transactions: if all checks hold, one list of operations runs, and otherwise another.
 
-use super::channel::Channel;
 use super::error::WriteError;
 use super::fields::{copy, revision_of, span};
+use super::kv::Kv;
 use super::retry::{Client, Repeat};
 use bytes::Bytes;
 use quorate_base::types::{LeaseId, Revision};
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
@@ -197,7 +196,7 @@ impl Transaction<'_> {
     }
 
     pub async fn commit(self) -> Result<Committed, WriteError> {
-        let send = async |mut kv: KvClient<Channel>, request| kv.txn(request).await;
+        let send = async |mut kv: Kv, request| kv.txn(request).await;
         let sent = self.client.persist(Repeat::UnlessSent, self.request, send);
         let response = sent.await?;
         let mut committed = Committed {
