@@ -138,8 +138,11 @@ impl ElectionTimer {
     }
 
     /// The leader of `term` is transferring leadership. If its successor fails, this member campaigns.
+    ///
+    /// Only the first request counts. A leader that must go repeats it for as long as it leads, and would otherwise hold
+    /// off every campaign while its successor can't get the last entries.
     pub(super) fn release(&mut self, term: u64, successor: NodeId, now: Instant) {
-        if term == self.term {
+        if term == self.term && self.released != Some(term) {
             (self.lease, self.voted) = (None, Some(now));
             (self.candidate, self.released) = (Some(successor), Some(term));
         }
@@ -332,6 +335,17 @@ mod tests {
 
         timer.renew(6, 2, late);
         assert!(timer.follows(ms(300), late));
+    }
+
+    #[test]
+    fn repeated_handover_does_not_delay_a_campaign() {
+        let (mut timer, heard) = follower();
+        timer.release(5, 2, heard);
+        let due = wait(&timer, heard);
+        for successor in [2, 3] {
+            timer.release(5, successor, heard + ms(900));
+            assert_eq!(wait(&timer, heard), due);
+        }
     }
 
     #[test]
