@@ -318,9 +318,7 @@ impl Member {
             Some(DiskFault::Slow { ms }) => {
                 disk.set_latency(Duration::from_millis(ms), us(usual_us.1));
             }
-            Some(DiskFault::NearlyFull { free_mib }) => {
-                self.disk.set_free_space(Some(free_mib << 20));
-            }
+            Some(DiskFault::NearlyFull { free_mib }) => self.disk.nearly_fill(free_mib << 20),
             Some(DiskFault::ReadError) => fail(Operation::Read),
             Some(DiskFault::WriteError) => fail(Operation::Write),
             Some(DiskFault::SyncError) => fail(Operation::Sync),

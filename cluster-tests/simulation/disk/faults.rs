@@ -79,7 +79,9 @@ struct State {
     calls: BTreeMap<String, u64>,
     /// How many more bytes the engine can write. `None` means no limit.
     engine_space: Option<u64>,
-    /// Whether that limit is a quota.
+    /// The free space plus what the engine and the ballast hold, if the engine gets back what they free.
+    ceiling: Option<u64>,
+    /// Whether the limit is a quota.
     is_quota: bool,
     base: Duration,
     jitter: Duration,
@@ -100,6 +102,7 @@ impl DiskFaults {
                 failing: BTreeMap::new(),
                 calls: BTreeMap::new(),
                 engine_space: None,
+                ceiling: None,
                 is_quota: false,
                 base: Duration::ZERO,
                 jitter: Duration::ZERO,
@@ -134,12 +137,24 @@ impl DiskFaults {
         failing.chance = chance.clamp(0.0, 1.0);
     }
 
-    /// Sets how many more bytes the engine can write before it gets `ENOSPC` or `EDQUOT`. Removing files frees no space. Only
-    /// another call to this method does.
+    /// Sets how many more bytes the engine can write before it gets `ENOSPC` or `EDQUOT`. Removing files frees no space
+    /// without a [ceiling](Self::set_ceiling), as if another program took it at once.
     pub(super) fn set_engine_space(&self, bytes: Option<u64>, is_quota: bool) {
         super::syncs::arm();
         let mut state = self.lock();
-        (state.engine_space, state.is_quota) = (bytes, is_quota);
+        (state.engine_space, state.ceiling, state.is_quota) = (bytes, None, is_quota);
+    }
+
+    pub(super) fn set_ceiling(&self, bytes: u64) {
+        self.lock().ceiling = Some(bytes);
+    }
+
+    /// Gives the engine the space that the bytes `held` leave below the ceiling, if there is one.
+    pub(super) fn recount(&self, held: impl FnOnce() -> u64) {
+        let ceiling = self.lock().ceiling;
+        if let Some(left) = ceiling.map(|it| it.saturating_sub(held())) {
+            self.lock().engine_space = Some(left);
+        }
     }
 
     /// Whether a fault takes the rarer of its two forms.
@@ -214,7 +229,7 @@ impl DiskFaults {
     pub fn end(&self) {
         let mut state = self.lock();
         state.failing.clear();
-        state.engine_space = None;
+        (state.engine_space, state.ceiling) = (None, None);
         state.hangs = false;
     }
 

@@ -69,6 +69,7 @@ use quorate::env::{Disk, DiskFile};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use shadow::Shadow;
+use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -82,6 +83,7 @@ use syncs::{Watch, unseen};
 const MEMBER: &str = "member";
 const RESTORING: &str = "member.restoring";
 const REMOVED: &str = "member.removed.";
+const BALLAST: &str = "member/ballast";
 /// The free space that a healthy disk reports. It is more than any member needs.
 const AMPLE: u64 = 1 << 40;
 /// RocksDB's files differ by a few bytes between runs of one seed, so the space that they leave is rounded down to this.
@@ -168,6 +170,29 @@ impl SimDisk {
         let memory = &self.inner.memory;
         memory.set_capacity(bytes.map(|bytes| memory.used().saturating_add(bytes)));
         self.inner.faults.set_engine_space(bytes, false);
+    }
+
+    /// Like [`Self::set_free_space`], but RocksDB also gets the space of removed real files, and of the ballast. That
+    /// space appears when the member next asks how much is free.
+    pub fn nearly_fill(&self, bytes: u64) {
+        self.set_free_space(Some(bytes));
+        self.inner.faults.set_ceiling(bytes + self.held_bytes());
+    }
+
+    /// The size of the real files, without counting hard links twice, and of the ballast.
+    fn held_bytes(&self) -> u64 {
+        let (mut dirs, mut files) = (vec![self.root().to_owned()], BTreeMap::new());
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+                match entry.metadata() {
+                    Ok(it) if it.is_dir() => dirs.push(entry.path()),
+                    Ok(it) => drop(files.insert(it.ino(), it.len())),
+                    Err(_) => {}
+                }
+            }
+        }
+        let ballast = self.inner.memory.file_bytes(Path::new(BALLAST));
+        files.values().sum::<u64>() + ballast.unwrap_or(0)
     }
 
     /// Leaves no room. Sometimes a quota is the cause, and the disk still reports ample space.
@@ -498,6 +523,7 @@ impl Disk for SimDisk {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.admit(Operation::Read)?;
         let memory = self.inner.memory.free_bytes(path)?;
+        self.inner.faults.recount(|| self.held_bytes());
         let engine = self.inner.faults.engine_space().unwrap_or(u64::MAX);
         let engine = match engine {
             0..FREE_STEP => engine,

@@ -100,6 +100,33 @@ impl Lab {
 }
 
 #[test]
+fn nearly_full_disk_gets_back_the_space_of_removed_files_and_of_the_ballast() {
+    const MIB: u64 = 1 << 20;
+    let lab = Lab::new();
+    let (disk, ballast) = (&lab.disk, lab.at(BALLAST));
+    let (table, link) = (
+        lab.at("member/snapshot/1.sst"),
+        lab.at("member/snapshot/2.sst"),
+    );
+    disk.create_dir_all(&lab.at("member/snapshot")).unwrap();
+    disk.create(&ballast).unwrap().allocate(4 * MIB).unwrap();
+    disk.nearly_fill(3 * MIB);
+    let free = || disk.free_bytes(disk.root()).unwrap() / MIB;
+    disk.create(&table)
+        .unwrap()
+        .write_all_at(&vec![0; 2 << 20], 0)
+        .unwrap();
+    disk.hard_link(&table, &link).unwrap();
+    assert_eq!(free(), 1);
+    disk.remove_file(&table).unwrap();
+    assert_eq!(free(), 1);
+    disk.remove_file(&link).unwrap();
+    assert_eq!(free(), 3);
+    disk.remove_file(&ballast).unwrap();
+    assert_eq!(free(), 7);
+}
+
+#[test]
 fn in_memory_and_real_files_appear_as_one_disk() {
     let lab = Lab::new();
     let disk = &lab.disk;
