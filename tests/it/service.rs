@@ -134,7 +134,6 @@ async fn liveness_check_fails_while_the_disk_hangs() {
             upgraded_ms: None,
             keeps_revisions: false,
             mode: StartMode::Found(founded, Needed::Most),
-            archive: None,
             bucket_env: env.clone(),
             likely_peers: Vec::new(),
             pods: None,

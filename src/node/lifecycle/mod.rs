@@ -11,6 +11,7 @@
 //! | [`chores`] | what the table of checks needs for the data directory |
 //! | [`dir_watch`] [`evacuation`] | notices lost files; saves what the member still has |
 //! | [`scrub`] [`damage`] [`repair`] | looks for damage; recognizes and records it; a start that repairs it |
+//! | [`archive_repair`] | rebuilds the archive's state for a member that no peer can repair |
 //! | [`repair_time`] [`recovery`] | when a running member stops for a repair; what follows a failure |
 //! | [`divergence`] | confirms that this member differs from the majority, or that its copied state is right |
 //! | [`state`] | opens the state and its snapshots |
@@ -24,6 +25,7 @@
 //! | [`removal`] | how a member learns that it was removed, or is a duplicate |
 //! | [`lost_quorum`] | logs the recovery options when the majority is gone |
 
+mod archive_repair;
 mod candidate;
 mod chores;
 mod damage;

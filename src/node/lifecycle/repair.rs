@@ -8,7 +8,7 @@ use super::peers::{Listening, Peers};
 use super::progress::Progress;
 use super::startup::Startup;
 use super::state::{open_snapshots, state_dir};
-use super::{divergence, new_address};
+use super::{archive_repair, divergence, new_address};
 use crate::conflict;
 use anyhow::{Context, ensure};
 use quorate_base::canary::{Canary, planted};
@@ -218,8 +218,9 @@ impl Repair<'_> {
         is_waiting: bool,
         obstacle: &mut String,
     ) -> bool {
-        let Some(archive) = (self.startup.archive.as_ref())
-            .filter(|_| mender.lacks_only_data() && self.progress.is_archive_due())
+        let archive = archive_repair::source(self.config, self.startup);
+        let Some(archive) =
+            archive.filter(|_| mender.lacks_only_data() && self.progress.is_archive_due())
         else {
             return false;
         };
@@ -232,7 +233,7 @@ impl Repair<'_> {
         if taken.is_ok() {
             // The download shows how far it has got in the stage's text.
             let (status, mut stage) = (&port.service.donor().status, self.progress.follow());
-            let mut download = Box::pin(mender.take_archived_state(archive));
+            let mut download = Box::pin(mender.take_archived_state(&archive));
             taken = loop {
                 tokio::select! {
                     biased;

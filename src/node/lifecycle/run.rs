@@ -15,7 +15,9 @@ use super::repair::Repair;
 use super::scrub::Scrubber;
 use super::startup::Startup;
 use super::state::{State, state_dir};
-use super::{evacuation, file_system, force_new_cluster, initial_check, new_address};
+use super::{
+    archive_repair, evacuation, file_system, force_new_cluster, initial_check, new_address,
+};
 use crate::availability::Relayed;
 use crate::compactor::Compactor;
 use crate::disk_budget::DiskBudget;
@@ -453,7 +455,7 @@ impl OpenMember {
             journal: Journal::new(&self.env, data_dir),
             status: service.donor().status.clone(),
             progress: self.progress.clone(),
-            archive: self.startup.archive.clone(),
+            archive: archive_repair::source(&self.config, &self.startup),
             worker: self.env.threads.worker("scrub")?,
             halt,
         };

@@ -4,7 +4,6 @@ use super::progress::Progress;
 use quorate_base::env::Env;
 use quorate_base::env::network::BoxFuture;
 use quorate_directory::start::StartMode;
-use quorate_raft::ArchiveSource;
 use tokio::sync::watch;
 
 /// Looks at the other pods of a StatefulSet, and returns why this one must not force a new cluster yet.
@@ -13,7 +12,6 @@ pub type PodCheck = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + 
 /// The parts of a start that the server prepares.
 pub struct Startup {
     pub mode: StartMode,
-    pub archive: Option<ArchiveSource>,
     /// For requests to the bucket, which don't use the peer certificates.
     pub bucket_env: Env,
     /// Peer URLs to ask if no file has the membership any more.

@@ -1,6 +1,6 @@
 //! The task on Raft's loop that opens the data directory, runs consensus and the peer port, and closes them.
 
-use super::{Start, archive_repair, stateful_set};
+use super::{Start, stateful_set};
 use anyhow::Context;
 use quorate_base::env::tasks::spawn_on;
 use quorate_directory::start::StartMode;
@@ -32,7 +32,6 @@ impl ConsensusTask {
                 StartMode::Found(..) | StartMode::Join(_) => None,
             },
             mode,
-            archive: archive_repair::source(start),
             bucket_env: start.env.clone(),
             likely_peers: stateful_set::likely_peers(start.config),
             upgraded_ms: start.upgraded_ms,

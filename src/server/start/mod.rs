@@ -9,7 +9,6 @@
 //! | [`join`] | asks for a running cluster's members |
 //! | `newcomer` | asks a running cluster to admit this machine |
 //! | [`from_etcd`] | members that replace etcd agree on its newest data |
-//! | `archive_repair` | rebuilds the archive's state for a damaged member |
 //! | [`auto_restore`] | members that have all lost their data restore the archive together |
 //! | [`empty_start`] | checks that the archive is empty and writable |
 //! | [`ask`] [`mod@fetch`] | asks other members what their directories hold; an HTTP request |
@@ -19,7 +18,6 @@
 //! | [`first_user`] | a root password that applies before the first client |
 //! | [`peer_url`] | a peer URL that differs from the registered one |
 
-mod archive_repair;
 mod ask;
 mod auto_restore;
 mod consensus_task;

@@ -1,13 +1,13 @@
 //! Rebuilds this cluster's newest archived state for a member that no peer can repair.
 
-use crate::start::Start;
+use super::progress::Progress;
+use super::startup::Startup;
 use anyhow::{Context, bail, ensure};
 use quorate_archive::{Bucket, Goal, Keys, descent};
-use quorate_base::config::{Archive, ArchiveSettings};
+use quorate_base::config::{Archive, ArchiveSettings, Config};
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::Env;
 use quorate_directory::from_archive::rebuild_reporting;
-use quorate_node::Progress;
 use quorate_raft::{ArchiveSource, SelfIdentity};
 use std::io;
 use std::path::PathBuf;
@@ -22,16 +22,16 @@ struct Source {
     progress: Progress,
 }
 
-pub(super) fn source(start: &Start<'_>) -> Option<ArchiveSource> {
-    let Archive::To(archive) = &start.config.archive else {
+pub(super) fn source(config: &Config, startup: &Startup) -> Option<ArchiveSource> {
+    let Archive::To(archive) = &config.archive else {
         return None;
     };
     let source = Arc::new(Source {
         archive: archive.clone(),
-        key_file: start.config.archive_key_file.clone(),
-        data_dir: start.config.data_dir.clone(),
-        env: start.env.clone(),
-        progress: start.progress.clone(),
+        key_file: config.archive_key_file.clone(),
+        data_dir: config.data_dir.clone(),
+        env: startup.bucket_env.clone(),
+        progress: startup.progress.clone(),
     });
     Some(Arc::new(move |me, dir| {
         Box::pin(source.clone().on_own_thread(me, dir))
