@@ -20,7 +20,6 @@ use quorate_store::backup::{Report, Summary};
 use quorate_store::mvcc::HeldView;
 use quorate_store::mvcc::hash::hash_kv::Abandoned;
 use quorate_store::state_machine::{StateOptions, Writer};
-use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,16 +80,19 @@ pub fn restore_with_bump(
 ) -> anyhow::Result<Restored> {
     let disk = env.disk.as_ref();
     plan.check_auth(disk)?;
-    let revision: Cell<Revision> = Cell::new(0);
     let read = |state: &Path| {
         let mut filled = fill(disk, &plan.backup, !plan.skip_hash_check, state, report)?;
         if let Some(text) = revoked.text() {
             filled.revocations.add_text(text.as_bytes());
         }
-        revision.set(revision_of(state)?);
         anyhow::Ok(filled)
     };
-    make_with_bump(&plan.config, |_| bump(revision.get()), env, read)
+    make_as(
+        &plan.config,
+        |_, state| bump(revision_of(state)?).map(Bump::AtLeast),
+        env,
+        read,
+    )
 }
 
 /// Whether etcd itself wrote this snapshot. Restoring it is a migration, in which watchers expect to resume, so it keeps
@@ -124,14 +126,10 @@ pub fn at_start(
     check_auth(disk, backup, "repeat the rescue")?;
     let is_migration = archived == 0 && is_written_by_etcd(disk, backup);
     let is_kept = keeps_revisions || is_migration;
-    let revision: Cell<Revision> = Cell::new(0);
-    let read = |state: &Path| {
-        let filled = fill(disk, backup, true, state, report)?;
-        revision.set(revision_of(state)?);
-        anyhow::Ok(filled)
-    };
-    let bump = |_: &Option<Imported>| {
-        let bump = provisional(archived.max(revision.get())) - revision.get();
+    let read = |state: &Path| fill(disk, backup, true, state, report);
+    let bump = |_: &Option<Imported>, state: &Path| {
+        let revision = revision_of(state)?;
+        let bump = provisional(archived.max(revision)) - revision;
         anyhow::Ok(Bump::AtLeast(if is_kept { 0 } else { bump }))
     };
     let made = staging.build(new_cluster, bump, None, read)?;
@@ -150,7 +148,7 @@ pub fn make<T>(
     env: &Env,
     fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
 ) -> anyhow::Result<Made<T>> {
-    make_as(config, |_| Ok(Bump::Exactly(bump_revision)), env, fill)
+    make_as(config, |_, _| Ok(Bump::Exactly(bump_revision)), env, fill)
 }
 
 /// Like [`make`], but `bump` returns the [least](Bump::AtLeast) amount to add to the revision that `fill` has restored.
@@ -160,12 +158,12 @@ pub fn make_with_bump<T>(
     env: &Env,
     fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
 ) -> anyhow::Result<Made<T>> {
-    make_as(config, |it| bump(it).map(Bump::AtLeast), env, fill)
+    make_as(config, |it, _| bump(it).map(Bump::AtLeast), env, fill)
 }
 
 fn make_as<T>(
     config: &Config,
-    bump: impl FnOnce(&T) -> anyhow::Result<Bump>,
+    bump: impl FnOnce(&T, &Path) -> anyhow::Result<Bump>,
     env: &Env,
     fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
 ) -> anyhow::Result<Made<T>> {

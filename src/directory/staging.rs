@@ -120,14 +120,14 @@ impl Staging {
     pub fn build<T>(
         &self,
         new_cluster: &NewCluster,
-        bump: impl FnOnce(&T) -> anyhow::Result<Bump>,
+        bump: impl FnOnce(&T, &Path) -> anyhow::Result<Bump>,
         etcd_log_end: Option<(u64, u64)>,
         fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
     ) -> anyhow::Result<Made<T>> {
         let build = || {
             let state = self.start_over()?;
             let filled = fill(&state)?;
-            let bump = bump(&filled.what)?;
+            let bump = bump(&filled.what, &state)?;
             self.finish(&state, new_cluster, bump, etcd_log_end, filled)
         };
         build().map_err(|error| match self.discard() {

@@ -62,7 +62,8 @@ impl Restorer {
             std::fs::remove_dir_all(&self.state)?;
         }
         std::fs::create_dir(&self.state)?;
-        let rebuild = from_archive::rebuild(&self.bucket, line, goal, &self.state, &self.env);
+        let rebuild =
+            from_archive::rebuild(&self.bucket, line, goal, &self.state, &self.env, &|_| {});
         let (machine, reached) = self.wait(Box::pin(rebuild))?;
         let store = machine.store();
         let everything = KeyRange::from_wire("\0".into(), "\0".into());
@@ -84,7 +85,7 @@ impl Restorer {
         bump_revision: i64,
     ) -> Result<()> {
         let fill = |state: &Path| {
-            let fill = from_archive::fill(&self.bucket, line, goal, state, &self.env);
+            let fill = from_archive::fill(&self.bucket, line, goal, state, &self.env, &|_| {});
             Ok(self.wait(Box::pin(fill))?)
         };
         make(config, bump_revision, &self.env, fill).map(drop)

@@ -268,7 +268,7 @@ impl RestoreFlags {
             _ => String::new(),
         };
         let fill = |state: &Path| {
-            let fill = from_archive::fill_reporting(&bucket, line, goal, state, env, &show);
+            let fill = from_archive::fill(&bucket, line, goal, state, env, &show);
             Ok(runtime.block_on(fill)?)
         };
         let mut chosen = Chosen::default();

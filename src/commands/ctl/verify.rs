@@ -425,8 +425,7 @@ async fn prove(
         Goal::Entry(cluster_state.applied)
     });
     let show = |progress| meter.show(progress);
-    let (machine, reached) =
-        from_archive::rebuild_reporting(bucket, line, goal, &state, env, &show).await?;
+    let (machine, reached) = from_archive::rebuild(bucket, line, goal, &state, env, &show).await?;
     if !reached.damage.is_empty() {
         return Err(RestoreError::Damaged(reached.damage.join("; ")));
     }

@@ -88,17 +88,6 @@ pub async fn rebuild(
     goal: Goal,
     state: &Path,
     env: &Env,
-) -> Result<(StateMachine, Reached), RestoreError> {
-    rebuild_reporting(bucket, line, goal, state, env, &|_| {}).await
-}
-
-/// Like [`rebuild`], and reports its progress.
-pub async fn rebuild_reporting(
-    bucket: &Bucket,
-    line: ArchiveLine,
-    goal: Goal,
-    state: &Path,
-    env: &Env,
     report: Report<'_>,
 ) -> Result<(StateMachine, Reached), RestoreError> {
     let (target, chapters) = Target::find(bucket, line, goal).await?;
@@ -253,17 +242,6 @@ pub async fn fill(
     goal: Goal,
     state: &Path,
     env: &Env,
-) -> Result<Filled<Reached>, RestoreError> {
-    fill_reporting(bucket, line, goal, state, env, &|_| {}).await
-}
-
-/// Like [`fill`], and reports its progress.
-pub async fn fill_reporting(
-    bucket: &Bucket,
-    line: ArchiveLine,
-    goal: Goal,
-    state: &Path,
-    env: &Env,
     report: Report<'_>,
 ) -> Result<Filled<Reached>, RestoreError> {
     // `previous_ms` changes the order of restores only if a clock was wrong. That is too rare to let an unreadable
@@ -274,7 +252,7 @@ pub async fn fill_reporting(
             tracing::warn!(%error, "cannot read the archive's earlier restores");
             None
         });
-    let (machine, reached) = rebuild_reporting(bucket, line, goal, state, env, report).await?;
+    let (machine, reached) = rebuild(bucket, line, goal, state, env, report).await?;
     let mut held_level = reached.held_level;
     if held_level.is_none() && machine.store().level() < supported_level() {
         held_level = Box::pin(last_hold(bucket, line)).await?;

@@ -7,7 +7,7 @@ use quorate_archive::{Bucket, Goal, Keys, descent};
 use quorate_base::config::{Archive, ArchiveSettings, Config};
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::Env;
-use quorate_directory::from_archive::rebuild_reporting;
+use quorate_directory::from_archive;
 use quorate_raft::{ArchiveSource, SelfIdentity};
 use std::io;
 use std::path::PathBuf;
@@ -98,7 +98,7 @@ impl Source {
                 .set_stage(&format!("repairing its files from the archive: {progress}"));
         };
         let (machine, _) =
-            rebuild_reporting(&bucket, line, Goal::Newest, &dir, &self.env, &report).await?;
+            from_archive::rebuild(&bucket, line, Goal::Newest, &dir, &self.env, &report).await?;
         // A restored cluster has the same IDs but different data directories, so compare the incarnation too.
         ensure!(
             machine.store().members().claim(me.node) == Some(me.incarnation),

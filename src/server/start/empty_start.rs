@@ -108,7 +108,8 @@ async fn has_users(bucket: &Bucket, line: ArchiveLine, env: &Env) -> anyhow::Res
     let dir = disk::private_temporary_dir()?;
     let state = dir.path().join("state");
     env.disk.create_dir_all(&state)?;
-    let (machine, _) = from_archive::rebuild(bucket, line, Goal::Newest, &state, env).await?;
+    let (machine, _) =
+        from_archive::rebuild(bucket, line, Goal::Newest, &state, env, &|_| {}).await?;
     let auth = machine.store().auth();
     Ok(auth.users().count() + auth.roles().count() > 0)
 }

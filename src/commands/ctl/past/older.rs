@@ -93,8 +93,7 @@ impl Older {
         let state = dir.path().join("state");
         env.disk.create_dir_all(&state)?;
         let show = |progress| meter.show(progress);
-        let rebuilt =
-            from_archive::rebuild_reporting(&bucket, line, goal, &state, env, &show).await;
+        let rebuilt = from_archive::rebuild(&bucket, line, goal, &state, env, &show).await;
         let (machine, reached) = rebuilt?;
         for damage in &reached.damage {
             complain(&format!("Warning: skipped {damage}"));

@@ -147,8 +147,7 @@ impl Source<'_> {
         };
         let work = async move {
             let _lock = lock;
-            let filled =
-                from_archive::fill_reporting(&bucket, line, Goal::Newest, &state, &env, &report);
+            let filled = from_archive::fill(&bucket, line, Goal::Newest, &state, &env, &report);
             let filled = Box::pin(filled).await?;
             let notices = Box::pin(bucket.notices()).await;
             let record = Record {

@@ -139,7 +139,7 @@ impl<'a> Takeover<'a> {
         let build = move || {
             staging.build(
                 &new_cluster,
-                |_| Ok(Bump::Exactly(0)),
+                |_, _| Ok(Bump::Exactly(0)),
                 Some(end),
                 |state| etcd_dir.fill(state, &mut report),
             )
