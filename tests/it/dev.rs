@@ -578,6 +578,28 @@ fn toggle_link_cuts_a_link_and_restores_it() {
 }
 
 #[test]
+fn laboratory_names_choose_members_by_role() {
+    let dev = Running::idle();
+    let inject = |name: &str| {
+        let (status, response) = dev.post("/dev/fault", &json!({"fault": name}));
+        assert_eq!(status, 200, "{response}");
+        serde_json::from_value::<Vec<String>>(response["members"].clone()).unwrap()
+    };
+    let mut next = dev.watch();
+    next(&|frame| frame["of"].is_array());
+    let killed = inject("kill-leader");
+    next(&|event| event["text"] == format!("{} was killed", killed[0]));
+    // The dead member is neither the new leader nor a follower worth pausing.
+    let paused = inject("pause-follower");
+    assert!(paused.len() == 1 && paused != killed, "{paused:?}");
+    dev.inject(&json!({"fault": "heal-all"}));
+    assert_eq!(inject("bridge").len(), 1);
+    assert_eq!(inject("kill-all").len(), 3);
+    let (status, why) = dev.post("/dev/fault", &json!({"fault": "bridge", "member": "n1"}));
+    assert!(status == 400 && why.to_string().contains("name none"));
+}
+
+#[test]
 fn healing_a_healthy_cluster_adds_no_event() {
     let dev = Running::idle_with(&["--members", "1"]);
     let mut next = dev.watch();

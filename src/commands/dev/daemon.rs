@@ -7,6 +7,7 @@
 use super::cluster::Cluster;
 use super::fault::Fault;
 use super::machine::Life;
+use super::named::{self, Named};
 use super::observer::ExternalObserver;
 use super::options::Options;
 use super::places::{Places, name};
@@ -152,6 +153,14 @@ async fn execute(control: &Control, request: Request<RequestBody>) -> Result<Str
         "/heal" => {
             cluster.live.partition(&Topology::healed());
             Ok("every link is open".to_owned())
+        }
+        "/fault" => {
+            let Some(named) = Named::find(&argument) else {
+                bail!("unknown fault {argument:?}: use one of {}", named::names());
+            };
+            let hit = named.inject(&cluster.live, &cluster.members, &cluster.env.network);
+            let nodes = Vec::from_iter(hit.await?.iter().map(|it| format!("node {it}")));
+            Ok(format!("{argument}: {}", nodes.join(", ")))
         }
         path => bail!("unknown command {path:?}"),
     }

@@ -1,5 +1,6 @@
 //! What `POST /dev/fault` can do to a member or a link.
 
+use super::named::{self, Named};
 use serde::Deserialize;
 
 /// Stands for the current leader in a request.
@@ -52,6 +53,19 @@ impl Fault {
         }
     }
 
+    /// Reads a request that has one of the laboratory's names.
+    pub(super) fn named(body: &[u8]) -> Option<Result<Named, String>> {
+        let asked: Asked = serde_json::from_slice(body).ok()?;
+        let named = Named::find(&asked.fault)?;
+        Some(match asked.member.is_empty() && asked.other.is_empty() {
+            true => Ok(named),
+            false => Err(format!(
+                "{} chooses its own members: name none",
+                asked.fault
+            )),
+        })
+    }
+
     /// Whether a request needs to know the leader.
     pub(super) fn names_leader(body: &[u8]) -> bool {
         serde_json::from_slice(body).is_ok_and(|asked: Asked| {
@@ -87,7 +101,10 @@ impl Fault {
             "heal-all" => Self::HealAll,
             other => {
                 let known = "kill, restart, pause, resume, damage, destroy, cut, heal, toggle-link or heal-all";
-                return Err(format!("unknown fault {other:?}: use {known}"));
+                let named = named::names();
+                return Err(format!(
+                    "unknown fault {other:?}: use {known}, or one of {named}"
+                ));
             }
         })
     }

@@ -11,7 +11,7 @@
 //! | [`cluster`] | the running cluster that both use |
 //! | [`plan`] [`home`] [`places`] | the members' command lines; their data directory; their addresses |
 //! | [`machine`] | one member's process, data and proxies; building and destroying it |
-//! | [`members`] [`fault`] [`leader`] | the processes and their links; the faults that can be injected; finding the leader |
+//! | [`members`] [`fault`] [`named`] [`leader`] | the processes and their links; the faults that can be injected; the laboratory's names for them; finding the leader |
 //! | [`faults_in_effect`] | the events that say which processes and links have changed |
 //! | [`load`] [`missing`] [`samples`] | a write load that counts lost writes; why a write is missing; sample keys |
 //! | [`storm`] | random faults, then a check of every acknowledged write |
@@ -38,6 +38,7 @@ mod load;
 mod machine;
 mod members;
 mod missing;
+mod named;
 mod observer;
 mod options;
 mod places;

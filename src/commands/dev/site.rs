@@ -137,6 +137,13 @@ impl Inner {
     /// can heal the same member later.
     async fn inject(&self, body: RequestBody) -> anyhow::Result<Value> {
         let body = read_body(body).await.map_err(anyhow::Error::msg)?;
+        if let Some(named) = Fault::named(&body) {
+            let named = named.map_err(anyhow::Error::msg)?;
+            let hit = named
+                .inject(&self.live, &self.members, &self.network)
+                .await?;
+            return Ok(json!({"members": Vec::from_iter(hit.into_iter().map(name))}));
+        }
         let leader = match Fault::names_leader(&body) {
             true => Some(leader::find(&self.members, &self.network).await?),
             false => None,
