@@ -30,7 +30,7 @@ const TICK: Duration = Duration::from_millis(10);
 /// because its deadline begins when its headers reach the member.
 const GATHER: Duration = Duration::from_millis(50);
 /// How long a write that was held back gets the connection for itself.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The tap stops reading while this much waits behind a write.
 const BACKLOG_MAX: usize = 16 << 20;
 

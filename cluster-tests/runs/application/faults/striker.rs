@@ -26,6 +26,7 @@ use lab_judges::schedule::written::{CALM_MS, LENGTH_MS};
 use lab_judges::workload::{DEADLINE, Workload};
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -55,6 +56,8 @@ pub(in super::super) struct Striker<'a> {
     members: Vec<(usize, MemberClient)>,
     seed: u64,
     done: Mutex<Vec<Aim>>,
+    /// Whether every kind that had a target has had its turn.
+    has_picked_all: Cell<bool>,
 }
 
 /// One fault to inject.
@@ -89,6 +92,7 @@ impl<'a> Striker<'a> {
             members: members.iter().map(open).collect::<Result<_>>()?,
             seed,
             done: Mutex::default(),
+            has_picked_all: Cell::new(false),
         })
     }
 
@@ -122,6 +126,7 @@ impl<'a> Striker<'a> {
         let untried = choices.iter().filter(|(kind, targets)| {
             !targets.is_empty() && done.iter().all(|it| it.kind != *kind)
         });
+        let untried = untried.filter(|_| !self.has_picked_all.get());
         let owed = (began.len() + untried.count()).max(1);
         (began, owed)
     }
@@ -145,14 +150,19 @@ impl<'a> Striker<'a> {
 
     /// Picks faults until the time `until`, and until every kind has had its turn.
     async fn improvise(&self, until: u64) {
-        let has_called = |log: &Log| {
-            let traffic = &log.traffic;
-            !traffic.calls.is_empty() || !traffic.watchers.is_empty()
+        let is_working = |log: &Log, copy: &usize| {
+            let (mut calls, mut watchers) = (log.traffic.calls.iter(), log.traffic.watchers.iter());
+            calls.any(|it| it.copy == *copy && it.error.is_none())
+                || watchers.any(|it| it.copy == *copy)
         };
+        let any_works = |log: &Log| self.copies.running().iter().any(|it| is_working(log, it));
+        let all_work = |log: &Log| self.copies.running().iter().all(|it| is_working(log, it));
         let rest = Duration::from_micros(until.saturating_sub(self.recorder.now()));
-        if !self.until(Instant::now() + rest, has_called).await {
+        if !self.until(Instant::now() + rest, any_works).await {
             return;
         }
+        // Many programs rightly give up if they can't reach the cluster when they start.
+        self.until(Instant::now() + PICKED_WAIT, all_work).await;
         sleep(STUDY).await;
         loop {
             let mut choices = self.choices();
@@ -167,7 +177,7 @@ impl<'a> Striker<'a> {
                     self.inject(aim, None, None, PICKED_WAIT).await;
                     sleep(pause).await;
                 }
-                None if is_late => return,
+                None if is_late => return self.has_picked_all.set(true),
                 None => sleep(READ_POLL).await,
             }
         }
