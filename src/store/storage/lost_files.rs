@@ -66,7 +66,9 @@ impl Engine {
         if seen.tail.is_some() && tail(seen.bytes).is_some_and(|it| Some(it) != seen.tail) {
             return Err(LostFile::Truncated(seen.path.clone()));
         }
-        (seen.bytes, seen.tail) = (bytes, tail(bytes));
+        if bytes != seen.bytes || seen.tail.is_none() {
+            (seen.bytes, seen.tail) = (bytes, tail(bytes));
+        }
         Ok(())
     }
 

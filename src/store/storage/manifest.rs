@@ -26,6 +26,9 @@ pub(super) fn across_switches<T, E>(
     dir: &Path,
     mut read: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
+    if let Ok(read) = read() {
+        return Ok(read);
+    }
     loop {
         let before = manifest_name(dir).ok();
         match read() {
