@@ -3,11 +3,10 @@
 
 use crate::Deployment;
 use crate::schedule::{Check, Facts};
-use futures_util::future::join_all;
 use quorate_base::config::Config;
 use quorate_base::shell::{self, Target};
-use quorate_proto::peer;
-use quorate_raft::{Consensus, Links, ask};
+use quorate_base::types::NodeId;
+use quorate_raft::{Consensus, Links, Status};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -42,7 +41,7 @@ impl Check for LostQuorum<'_> {
         // Say nothing if histories conflict. The other members aren't gone then, and the conflict has its own message.
         if self.leader_heard.elapsed() >= self.config.election_timeout * ELECTIONS_MAX
             && self.links.conflict().is_none()
-            && let Some(text) = loss(self.consensus, self.links, self.config).await
+            && let Some(text) = loss(self.consensus, &facts.status, self.config)
         {
             tracing::error!("{text}");
             sleep(LOG_EVERY).await;
@@ -51,27 +50,19 @@ impl Check for LostQuorum<'_> {
 }
 
 /// The message to log, if less than a majority of the voters respond.
-async fn loss(consensus: &Consensus, links: &Links, config: &Config) -> Option<String> {
-    let me = links.me().node;
-    let status = consensus.status();
-    let time_limit = consensus.election_timeout() * 2;
+fn loss(consensus: &Consensus, status: &Status, config: &Config) -> Option<String> {
     // Raft's membership has names only for initial members.
     let members = consensus.members();
-    let others = status.voters.iter().filter(|node| **node != me);
-    let asked = others.map(async |node| {
+    // A rejected probe counts as no response, because it can come from a member with an empty directory, or from another
+    // member that has taken over the address.
+    let is_silent =
+        |node: &&NodeId| **node != status.id && !consensus.peers().of(**node).is_active();
+    let places = status.voters.iter().filter(is_silent).filter_map(|node| {
         let member = status.membership.get_node(node)?;
         let name = members.iter().find(|listed| listed.id == *node)?.label();
-        let place = format!("{name} at {}", member.peer_urls.join(","));
-        let Ok(links) = links.to(*node, member) else {
-            return Some(place);
-        };
-        let mut client = links.control;
-        let seen = ask(time_limit, client.hello(peer::HelloRequest::default())).await;
-        // Count a rejection as no response, because it can come from a member with an empty directory, or from another
-        // member that has taken over the address.
-        seen.answer().is_none().then_some(place)
+        Some(format!("{name} at {}", member.peer_urls.join(",")))
     });
-    let mut silent: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+    let mut silent = Vec::from_iter(places);
     // Sort by name, as operators list them. The order of the ids is arbitrary.
     silent.sort();
     let voters = status.voters.len();
