@@ -78,6 +78,7 @@ pub mod call_result {
     #[repr(i32)]
     pub enum Repeated {
         Heartbeat = 0,
+        /// Also the response to a heartbeat, if it has `hello`.
         Hello = 1,
     }
     impl Repeated {
@@ -249,6 +250,9 @@ pub struct AppendResponse {
     /// leader would need a round trip for each step of a binary search.
     #[prost(message, repeated, tag = "5")]
     pub hint: ::prost::alloc::vec::Vec<Position>,
+    /// Set about once a second, so that the leader needs no probe.
+    #[prost(message, optional, tag = "6")]
+    pub hello: ::core::option::Option<HelloResponse>,
     #[prost(oneof = "append_response::Answer", tags = "1, 2, 3")]
     pub answer: ::core::option::Option<append_response::Answer>,
 }
@@ -625,7 +629,7 @@ pub struct HelloResponse {
     /// A new member must then claim its ID before it votes.
     #[prost(bool, tag = "11")]
     pub has_joined_restore: bool,
-    /// As in ReportsResponse. It is 0 if the receiver shares no report, and must be polled with Inspect.
+    /// Rises whenever a report that the receiver shares changes. It is 0 if the receiver shares none, and must be polled.
     #[prost(uint64, tag = "20")]
     pub reports_version: u64,
 }
@@ -1161,23 +1165,6 @@ pub struct AdmitResponse {
     pub reason: ::prost::alloc::string::String,
 }
 #[allow(clippy::all)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportsRequest {
-    /// The version of the last response from this process, or 0.
-    #[prost(uint64, tag = "1")]
-    pub since: u64,
-}
-#[allow(clippy::all)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ReportsResponse {
-    /// Rises whenever one of the reports changes.
-    #[prost(uint64, tag = "1")]
-    pub version: u64,
-    /// The receiver's own. A leader adds those of the members without a vote, if they have changed.
-    #[prost(message, repeated, tag = "2")]
-    pub reports: ::prost::alloc::vec::Vec<SharedReport>,
-}
-#[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SharedReport {
     #[prost(uint64, tag = "1")]
@@ -1336,6 +1323,9 @@ pub struct InspectResponse {
     pub replicas: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "73")]
     pub added_voters: ::prost::alloc::vec::Vec<u64>,
+    /// From a leader, with `quorate-shared-since`: the reports of the members without a vote, if they have changed.
+    #[prost(message, repeated, tag = "74")]
+    pub passed_on: ::prost::alloc::vec::Vec<SharedReport>,
 }
 /// The last time that history for undo was dropped early.
 #[allow(clippy::all)]
@@ -2336,7 +2326,7 @@ pub mod peer_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns a member's status, for test checkers and the web page. It is read-only and open to any caller on the peer
-        /// port.
+        /// port. With `quorate-shared-since`, it returns the reports that the member shares (src/raft/peer/reports.rs).
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectRequest>,
@@ -2359,31 +2349,6 @@ pub mod peer_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.peer.v1.Peer", "Inspect"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the reports that the receiver shares for the diagnosis (src/raft/peer/reports.rs). It is read-only.
-        pub async fn reports(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReportsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quorate.peer.v1.Peer/Reports",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.peer.v1.Peer", "Reports"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the receiver's part of a bug report. It is read-only.
@@ -2728,16 +2693,11 @@ pub mod peer_server {
             tonic::Status,
         >;
         /// Returns a member's status, for test checkers and the web page. It is read-only and open to any caller on the peer
-        /// port.
+        /// port. With `quorate-shared-since`, it returns the reports that the member shares (src/raft/peer/reports.rs).
         async fn inspect(
             &self,
             request: tonic::Request<super::InspectRequest>,
         ) -> std::result::Result<tonic::Response<super::InspectResponse>, tonic::Status>;
-        /// Returns the reports that the receiver shares for the diagnosis (src/raft/peer/reports.rs). It is read-only.
-        async fn reports(
-            &self,
-            request: tonic::Request<super::ReportsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportsResponse>, tonic::Status>;
         /// Returns the receiver's part of a bug report. It is read-only.
         async fn bundle_part(
             &self,
@@ -3736,49 +3696,6 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InspectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quorate.peer.v1.Peer/Reports" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportsSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ReportsRequest>
-                    for ReportsSvc<T> {
-                        type Response = super::ReportsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::reports(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

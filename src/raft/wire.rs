@@ -286,6 +286,7 @@ pub(crate) fn answer_to_proto(answer: &AppendResult<TypeConfig>) -> peer::Append
             Err(AppendError::HigherVote(vote)) => Answer::HigherVote(vote_to_proto(vote)),
         }),
         report: None,
+        hello: None,
         hint: match answer {
             Err(AppendError::Conflict {
                 hint: Some(hint), ..

@@ -128,6 +128,7 @@ impl PeerPort {
                 }
                 Some(connection) = accepted.recv() => match connection {
                     PeerConnection::Calls(stream) => drop(connections.spawn(serve_calls(stream, service.clone(), budget))),
+                    PeerConnection::Heartbeats(stream) => drop(connections.spawn(service.clone().serve_line(stream).map(drop))),
                     PeerConnection::SnapshotFiles(ticket, stream) => service.receive_files(ticket, stream),
                     PeerConnection::Reversed(ticket, stream) => service.receive_reversed(ticket, stream),
                     PeerConnection::Http1(_) => {}

@@ -18,7 +18,9 @@ use tonic::{Request, Response};
 
 const HEADER: &str = "quorate-padding";
 /// More than a jumbo frame holds, and less than the peer port's limit for headers.
-const PADDING_BYTES: usize = 9500;
+const JUMBO_BYTES: usize = 9500;
+/// More than an ordinary packet holds. Most links that lose large packets lose this one too.
+const ORDINARY_BYTES: usize = 1600;
 /// A batch of this size fills a jumbo frame.
 const PACKET_BYTES_MAX: usize = 9000;
 /// A lost batch is forgotten after this long. Otherwise only the delivery of a large enough batch would clear it, and
@@ -26,8 +28,8 @@ const PACKET_BYTES_MAX: usize = 9000;
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 /// The number of small polls between two padded ones on a healthy link.
 const SMALL_POLLS: u32 = 4;
-/// Like `SMALL_POLLS`, but for an idle cluster, where padding would otherwise be most of the traffic.
-const SMALL_POLLS_IDLE: u32 = 300;
+/// The number of polls between two with [`JUMBO_BYTES`]. Those are the only padded polls of an idle cluster.
+const JUMBO_POLLS: u32 = 120;
 /// How many padded polls must be lost in a row. Fewer losses could be random packet loss.
 const LOSSES_MIN: u32 = 3;
 /// A poll counts as lost only if it takes this long to fail. A faster failure is a rejection, for example by a proxy.
@@ -41,6 +43,9 @@ pub struct LargePackets {
     losses: u32,
     /// The member's applied index at the last padded poll, and now.
     applied: (Option<u64>, Option<u64>),
+    /// The calls to the peer that have failed. Another failure makes a jumbo poll due.
+    failures: u64,
+    polls_until_jumbo: u32,
     lost_batch: Option<Loss>,
     /// When the last padded call on the relay connection ended, if it was answered.
     relayed: Option<Instant>,
@@ -64,9 +69,20 @@ pub enum Padded {
 impl Links {
     /// Tests whether large packets pass on one connection, in both directions.
     pub async fn send_padded(&self, node: NodeId, lane: Lane, limit: Duration) -> Padded {
+        self.send_padding(node, lane, JUMBO_BYTES, limit).await
+    }
+
+    pub(super) async fn send_padding(
+        &self,
+        node: NodeId,
+        lane: Lane,
+        bytes: usize,
+        limit: Duration,
+    ) -> Padded {
         let mut request = Request::new(HelloRequest::default());
-        // HTTP/2's header compression can't shorten an X.
-        if let Ok(padding) = "X".repeat(PADDING_BYTES).parse() {
+        // HTTP/2's header compression can't shorten an X, but it would replace a value that it has sent before.
+        let unique = self.peers().of(node).traffic.sent();
+        if let Ok(padding) = format!("{unique:X<bytes$}").parse() {
             request.metadata_mut().insert(HEADER, padding);
         }
         let Some(mut client) = self.to_member(node).map(|it| it.client(lane)) else {
@@ -94,16 +110,15 @@ pub(super) fn echo<T, U>(request: &Request<T>, mut response: Response<U>) -> Res
 }
 
 impl LargePackets {
-    /// Whether to pad the next poll.
-    pub(super) fn pads(&self) -> bool {
+    /// How many bytes of padding the next poll needs, if any.
+    pub(super) fn padding(&self) -> Option<usize> {
         let is_suspect = (1..LOSSES_MIN).contains(&self.losses);
-        let is_idle = self.losses == 0 && self.applied.0 == self.applied.1;
-        self.small
-            >= match (is_suspect, is_idle) {
-                (true, _) => 1,
-                (false, false) => SMALL_POLLS,
-                (false, true) => SMALL_POLLS_IDLE,
-            }
+        let is_due = self.small >= if is_suspect { 1 } else { SMALL_POLLS };
+        match self.polls_until_jumbo {
+            _ if !is_due => None,
+            0 => Some(JUMBO_BYTES),
+            _ => (self.losses > 0 || self.applied.0 != self.applied.1).then_some(ORDINARY_BYTES),
+        }
     }
 
     /// Whether a padded poll was lost. Its connection must then prove to work before the next one.
@@ -112,12 +127,18 @@ impl LargePackets {
     }
 
     /// Call this before a poll, and not while one is under way.
-    pub(super) fn note_applied(&mut self, index: u64) {
-        self.applied.1 = Some(index);
+    pub(super) fn note(&mut self, applied: u64, failures: u64) {
+        let has_failed = std::mem::replace(&mut self.failures, failures) != failures;
+        self.applied.1 = Some(applied);
+        self.polls_until_jumbo = if has_failed {
+            0
+        } else {
+            self.polls_until_jumbo.saturating_sub(1)
+        };
     }
 
     pub(super) fn record(&mut self, is_answered: bool, took: Duration) {
-        if !self.pads() {
+        if self.padding().is_none() {
             self.small = if is_answered { self.small + 1 } else { 0 };
             return;
         }
@@ -127,6 +148,9 @@ impl LargePackets {
         } else {
             0
         };
+        if self.polls_until_jumbo == 0 && !is_lost {
+            self.polls_until_jumbo = JUMBO_POLLS;
+        }
         (self.small, self.applied.0) = (0, self.applied.1);
     }
 
@@ -170,8 +194,8 @@ mod tests {
     fn reported(took: Duration, answers: impl Fn(u32, bool) -> bool) -> Vec<u32> {
         let mut check = LargePackets::default();
         Vec::from_iter((0..40).filter(|poll| {
-            check.note_applied((*poll).into());
-            check.record(answers(*poll, check.pads()), took);
+            check.note((*poll).into(), 0);
+            check.record(answers(*poll, check.padding().is_some()), took);
             check.are_lost()
         }))
     }
@@ -187,14 +211,30 @@ mod tests {
     #[test]
     fn idle_cluster_pads_rarely_but_confirms_a_loss_quickly() {
         let mut check = LargePackets::default();
-        let padded = (0..311).filter(|poll| {
-            check.note_applied(7);
-            let pads = check.pads();
+        let padded = (0..130).filter(|poll| {
+            check.note(7, 0);
+            let pads = check.padding().is_some();
             check.record(!pads || *poll < 10, LOST_AFTER);
             pads
         });
-        assert_eq!(Vec::from_iter(padded), [4, 305, 307, 309]);
+        assert_eq!(Vec::from_iter(padded), [4, 124, 126, 128]);
         assert!(check.are_lost());
+    }
+
+    #[test]
+    fn writes_cause_only_ordinary_padding_until_a_call_fails() {
+        let mut check = LargePackets::default();
+        let padded = (0..25).filter_map(|poll| {
+            check.note(poll, u64::from(poll >= 16));
+            let padding = check.padding();
+            check.record(true, Duration::ZERO);
+            padding
+        });
+        let (jumbo, ordinary) = (JUMBO_BYTES, ORDINARY_BYTES);
+        assert_eq!(
+            Vec::from_iter(padded),
+            [jumbo, ordinary, ordinary, jumbo, ordinary]
+        );
     }
 
     #[test]

@@ -130,14 +130,18 @@ impl PeerLinks {
         self.call(Lane::Entries, batch).await
     }
 
+    pub(super) fn identity(&self) -> &IdentityHeaders {
+        &self.shared.identity
+    }
+
     /// Opens the lane's stream of calls, and returns when it has ended or the peer has refused it.
     pub(super) async fn carry_calls(&self, lane: Lane) {
-        let (stream, identity) = (&self.shared.streams[lane as usize], &self.shared.identity);
-        calls::carry(stream, self.client(lane), identity.clone()).await;
+        let stream = &self.shared.streams[lane as usize];
+        calls::carry(stream, self.client(lane), self.identity().clone()).await;
     }
 
     /// Whether both handles refer to the same connections.
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 }

@@ -227,15 +227,15 @@ impl Locator {
     }
 
     /// Checks that a call comes from the member itself, not from a process with a copy of its data directory.
-    pub(super) async fn admit(&self, node: NodeId, source: Source) -> Result<(), Status> {
-        self.links.check_history(node, &source)?;
+    pub(super) async fn admit(&self, node: NodeId, source: &Source) -> Result<(), Status> {
+        self.links.check_history(node, source)?;
         if self.is_admitted(node, source.process) {
             return Ok(());
         }
         let (verdict, decided) = oneshot::channel();
         let check = Check {
             node,
-            source,
+            source: source.clone(),
             verdict,
         };
         self.checks.try_send(check).map_err(|_| undecided())?;

@@ -11,12 +11,12 @@ use quorate_base::env::Traffic;
 use quorate_base::telemetry::metrics::{Buckets, Counter, Durations, Gauge};
 use quorate_base::types::NodeId;
 use quorate_proto::peer::hello_response::Disk;
-use quorate_proto::peer::{HelloResponse, LinkCondition, MemberReport};
+use quorate_proto::peer::{AppendResponse, HelloResponse, LinkCondition, MemberReport};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// etcd's buckets: 0.1 ms to 3.3 s.
@@ -39,6 +39,8 @@ pub struct PeerMeter {
     /// Ends the stream of entries when the log must be purged past the entries in flight.
     pub(crate) stream_reset: Notify,
     pub(super) acknowledged: Acknowledged,
+    /// The last response to a heartbeat that stands in for a probe, and its round trip.
+    pub(super) carried_probe: watch::Sender<(HelloResponse, Duration)>,
     pub(super) state: Mutex<PeerState>,
 }
 
@@ -53,6 +55,7 @@ impl PeerMeter {
             snapshots_received: TransferMeter::default(),
             stream_reset: Notify::new(),
             acknowledged: Acknowledged::default(),
+            carried_probe: watch::Sender::default(),
             state: Mutex::new(PeerState::new(gap)),
         }
     }
@@ -84,11 +87,14 @@ impl PeerMeter {
     pub(crate) fn record_heartbeat(
         &self,
         took: Duration,
-        report: Option<MemberReport>,
+        response: AppendResponse,
         followed: Option<(u64, Instant)>,
     ) {
+        if let Some(hello) = response.hello {
+            self.carried_probe.send_replace((hello, took));
+        }
         let (mut state, now) = (self.state.lock(), Instant::now());
-        state.measured(took, report, now);
+        state.measured(took, response.report, now);
         state.answered(now);
         state.followed = state.followed.max(followed);
     }

@@ -2,7 +2,7 @@
 //! cluster's idle traffic grows only in proportion to its replicas.
 //!
 //! Each watched peer has one task, which makes all periodic calls to it but the heartbeats. It probes the peer once a
-//! second, on the same tick as a heartbeat, so that both share a packet. The probes measure the round trip, update
+//! second, unless the response to a heartbeat has stood in for the probe. The probes measure the round trip, update
 //! [`super::state`], and show when to fetch a [report](super::reports).
 
 use super::large_packets::Padded;
@@ -21,9 +21,11 @@ use quorate_proto::peer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for the next heartbeat that stands in for a probe.
+const CARRIED_WAIT: Duration = Duration::from_millis(1100);
 /// The timeout for a probe. It is long enough to tolerate the delays on a heavily loaded machine.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connection to a peer that isn't watched can stay open after a call.
@@ -80,11 +82,20 @@ async fn watch_peer(consensus: Consensus, separate: Links, locator: Locator, nod
     let (links, peer) = (consensus.links(), consensus.peers().of(node));
     let (offers, offered) = watch::channel(None);
     let probes = async {
-        let mut ticks = links.ticker().interval(PROBE_INTERVAL);
+        let (mut carried, mut due) = (peer.carried_probe.subscribe(), Instant::now());
         let mut reachability = Reachability::new(Instant::now());
         loop {
-            ticks.tick().await;
-            let (answer, round_trip) = timed(send_probe(&consensus, node)).await;
+            let (answer, round_trip) = if timeout_at(due, carried.changed()).await.is_ok() {
+                due = Instant::now() + CARRIED_WAIT;
+                let (answer, round_trip) = carried.borrow_and_update().clone();
+                (Ok(answer), round_trip)
+            } else {
+                due = links.ticker().next(PROBE_INTERVAL);
+                let probed = timed(send_probe(&consensus, node)).await;
+                // A heartbeat that was slow at the same time must not count as a second slow probe.
+                carried.mark_unchanged();
+                probed
+            };
             let was_active = peer.is_active();
             peer.record_probe(&answer, round_trip);
             if was_active != answer.is_ok() {
@@ -142,17 +153,20 @@ async fn poll(
         let is_fetched = links.fetch(node, offered).await;
         let is_current = offered.is_some() && is_fetched != Some(false);
         let is_source = |it| it == links.me().node || (it == node && is_current);
-        let is_confirmed = consensus.status().leader.is_some_and(is_source);
+        let is_confirmed = consensus.leader().is_some_and(is_source);
         links.peers().review_relayed(node, is_confirmed);
-        let (is_padded, has_losses) = {
+        let (padding, has_losses) = {
             let mut large = peer.large_packets();
-            large.note_applied(*consensus.applied().borrow());
-            (large.pads(), large.has_losses())
+            large.note(*consensus.applied().borrow(), peer.send_failures.value());
+            (large.padding(), large.has_losses())
         };
         let begun = Instant::now();
         let is_answered = match is_fetched {
-            _ if is_padded => {
-                links.send_padded(node, Lane::Control, FETCH_TIMEOUT).await == Padded::Answered
+            _ if let Some(bytes) = padding => {
+                links
+                    .send_padding(node, Lane::Control, bytes, FETCH_TIMEOUT)
+                    .await
+                    == Padded::Answered
             }
             None if has_losses => links.inspect(node).await.is_some(),
             _ => is_fetched.unwrap_or(true),

@@ -1,19 +1,21 @@
 //! Carries the members' full reports, for the diagnosis. No election or timeout depends on them.
 //!
-//! A probe's response has only the version of its sender's report. A report that has changed is then fetched on a
-//! separate connection, because on a link that loses large packets it would block the heartbeats.
+//! A probe's response has only the version of its sender's report. A report that has changed is then fetched with
+//! `Inspect`, on a separate connection, because on a link that loses large packets it would block the heartbeats.
 //!
 //! Only the leader watches the members without a vote, so it passes their reports on with its own.
 
-use super::links::{Client, Links};
+use super::links::Links;
 use super::meters::PeerTable;
 use quorate_base::types::NodeId;
-use quorate_proto::peer::{
-    InspectRequest, InspectResponse, ReportsRequest, ReportsResponse, SharedReport,
-};
+use quorate_proto::peer::{InspectRequest, InspectResponse, SharedReport};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
+use tonic::Request;
+use tonic::metadata::MetadataMap;
 
+/// A header on an `Inspect` call that asks for the shared reports. It holds the version that the caller has.
+const SHARED_SINCE: &str = "quorate-shared-since";
 /// How long to wait for a member's report. It is generous because a late report is still useful.
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -63,7 +65,7 @@ pub(super) struct Held {
     version: u64,
     /// Whether this member passes the report on.
     is_passed_on: bool,
-    /// The process and the version of the member's last [`ReportsResponse`].
+    /// The member's process and version when the report was last fetched.
     fetched: (u64, u64),
 }
 
@@ -128,7 +130,7 @@ impl PeerTable {
         }
     }
 
-    /// The version of all that [`Self::reports`] returns, or 0 until this member has shared a report.
+    /// The version of all that [`Self::shared`] returns, or 0 until this member has shared a report.
     pub(super) fn reports_version(&self) -> u64 {
         let own = self.own_report.lock().version;
         let passed_on = self.all().into_iter().filter_map(|(_, peer)| {
@@ -138,29 +140,34 @@ impl PeerTable {
         passed_on.fold(own, u64::max)
     }
 
-    /// This member's report, and those that it passes on and that have changed after the version `since`.
-    pub(super) fn reports(&self, me: NodeId, since: u64) -> ReportsResponse {
-        let version = self.reports_version();
-        let mut reports = vec![self.own_report.lock().shared(me)];
+    /// The response to an `Inspect` call that asks for the shared reports: this member's, with those that it passes on
+    /// and that have changed.
+    pub(super) fn shared(&self, headers: &MetadataMap) -> Option<InspectResponse> {
+        let since: u64 = headers.get(SHARED_SINCE)?.to_str().ok()?.parse().ok()?;
+        let mut response = self.own_report.lock().report.as_ref()?.response();
         for (node, peer) in self.all() {
             let held = &peer.state.lock().held;
             if held.is_passed_on && held.version > since {
-                reports.push(held.shared(node));
+                response.passed_on.push(held.shared(node));
             }
         }
-        ReportsResponse { version, reports }
+        Some(response)
     }
 }
 
 impl Links {
-    fn client(&self, node: NodeId) -> Option<Client> {
-        Some(self.to_member(node)?.control)
-    }
-
     /// Asks a member for a new report. It answers even while it starts, repairs its files or rejects other calls.
     pub async fn inspect(&self, node: NodeId) -> Option<Report> {
-        let (mut client, begun) = (self.client(node)?, Instant::now());
-        let response = timeout(FETCH_TIMEOUT, client.inspect(InspectRequest::default())).await;
+        self.inspect_since(node, None).await
+    }
+
+    async fn inspect_since(&self, node: NodeId, since: Option<u64>) -> Option<Report> {
+        let (mut client, begun) = (self.to_member(node)?.control, Instant::now());
+        let mut request = Request::new(InspectRequest::default());
+        if let Some(since) = since {
+            request.metadata_mut().insert(SHARED_SINCE, since.into());
+        }
+        let response = timeout(FETCH_TIMEOUT, client.inspect(request)).await;
         let response = response.ok()?.ok()?.into_inner();
         // `Inspect` verifies no identities, so any process at the member's address can answer it.
         let is_member = (response.cluster_id, response.member_id) == (self.me().cluster, node);
@@ -171,34 +178,26 @@ impl Links {
     /// Returns whether the peer has answered, or `None` if no call was needed.
     pub(super) async fn fetch(&self, node: NodeId, offered: Option<(u64, u64)>) -> Option<bool> {
         let (peers, peer) = (self.peers(), self.peers().of(node));
-        let Some((process, version @ 1..)) = offered else {
-            let report = self.inspect(node).await;
-            let is_answered = report.is_some();
-            peer.state.lock().held.fetched = (0, 0);
-            peers.hold(node, report);
-            return Some(is_answered);
-        };
-        let (known, since) = peer.state.lock().held.fetched;
-        let since = if known == process { since } else { 0 };
-        if since >= version {
+        let (process, version) = offered.unwrap_or_default();
+        // Note the version before the call, so that a demand to fetch again isn't lost if it comes meanwhile.
+        let known = std::mem::replace(&mut peer.state.lock().held.fetched, (process, version));
+        let since = (version > 0).then_some(if known.0 == process { known.1 } else { 0 });
+        if since >= Some(version) {
             return None;
         }
-        let (mut client, begun) = (self.client(node)?, Instant::now());
-        let call = timeout(FETCH_TIMEOUT, client.reports(ReportsRequest { since }));
-        let Ok(Ok(response)) = call.await else {
+        let Some(mut report) = self.inspect_since(node, since).await else {
             peers.hold(node, None);
             return Some(false);
         };
-        let (response, members) = (response.into_inner(), self.member_ids());
-        peer.state.lock().held.fetched = (process, response.version);
-        for shared in response.reports {
+        let members = self.member_ids();
+        for shared in std::mem::take(&mut report.response.passed_on) {
             let member = shared.member;
-            let is_unwatched = member != self.me().node && !peers.is_watched(member);
-            if member == node || (is_unwatched && members.contains(&member)) {
-                let took = Duration::from_micros(shared.took_us).saturating_add(begun.elapsed());
+            if member != self.me().node && !peers.is_watched(member) && members.contains(&member) {
+                let took = Duration::from_micros(shared.took_us).saturating_add(report.took);
                 peers.hold(member, shared.report.map(|it| Report::new(it, took)));
             }
         }
+        peers.hold(node, Some(report));
         Some(true)
     }
 }
@@ -211,8 +210,15 @@ mod tests {
     fn only_changes_of_its_own_and_the_passed_on_reports_are_offered() {
         let peers = PeerTable::default();
         let report = || Some(Report::new(InspectResponse::default(), Duration::ZERO));
-        let sent = |since| {
-            let reports = peers.reports(1, since).reports.into_iter();
+        let sent = |since: u64| {
+            let mut headers = MetadataMap::new();
+            assert_eq!(
+                peers.shared(&headers),
+                None,
+                "the caller wants a new report"
+            );
+            headers.insert(SHARED_SINCE, since.into());
+            let reports = peers.shared(&headers).unwrap().passed_on.into_iter();
             Vec::from_iter(reports.map(|it| (it.member, it.report.is_some())))
         };
         [2, 3, 4]
@@ -221,14 +227,14 @@ mod tests {
         peers.pass_on(|node| node > 2);
         assert_eq!(peers.reports_version(), 0, "it must still be polled");
         peers.share(InspectResponse::default());
-        assert_eq!(sent(0), [(1, true), (3, true), (4, true)]);
+        assert_eq!(sent(0), [(3, true), (4, true)]);
 
         let version = peers.reports_version();
         peers.hold(2, report());
         assert_eq!(peers.reports_version(), version);
         peers.hold(4, None);
         assert!(peers.reports_version() > version);
-        assert_eq!(sent(version), [(1, true), (4, false)]);
+        assert_eq!(sent(version), [(4, false)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@
 use super::calls;
 use super::forward::{self, ForwardCall};
 use super::hashes;
-use super::identity::{CallingPeer, Pins, Source};
+use super::identity::{CallingPeer, Credentials, Pins, Source};
 use super::inspect::InspectSource;
 use super::levels::{self, UpgradeHandler};
 use super::links::PEER_MESSAGE_BYTES_MAX;
@@ -19,7 +19,7 @@ use crate::Member;
 use crate::consensus::facade::Consensus;
 use crate::consensus::read_index::{Asker, ReadFailure};
 use crate::fatal::FatalError;
-use crate::peer::append::heartbeat::{self, Purpose};
+use crate::peer::append::heartbeat::{self, Purpose, Route};
 use crate::peer::append::server;
 use crate::repair::donor::Donor;
 use crate::snapshot::channel;
@@ -33,9 +33,9 @@ use hyper::body::Incoming;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use quorate_base::env::{ConnectionTraffic, Stream, Worker};
 use quorate_base::types::{ClusterId, NodeId, Position};
-use quorate_proto::peer;
 use quorate_proto::peer::hello_response::Disk;
 use quorate_proto::peer::peer_server::{Peer, PeerServer};
+use quorate_proto::peer::{self, call, call_result};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -144,7 +144,9 @@ impl PeerService {
         let (answer, answered) = oneshot::channel();
         let taken = async {
             let metadata = MetadataMap::from_headers(request.headers().clone());
-            self.check(&metadata).await.ok()?;
+            self.check(&Credentials::of(&metadata).ok()?, None)
+                .await
+                .ok()?;
             self.shared
                 .node
                 .get()?
@@ -200,20 +202,26 @@ impl PeerService {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
     }
 
-    async fn check(&self, metadata: &MetadataMap) -> Result<CallingPeer, Status> {
-        let caller = self.shared.pins.check(metadata).await?;
-        let source = Source::of(metadata);
-        self.shared.locator.admit(caller.node, source).await?;
+    /// Also attributes the traffic on `connection` to the caller from now on.
+    pub(super) async fn check(
+        &self,
+        credentials: &Credentials,
+        connection: Option<&Arc<ConnectionTraffic>>,
+    ) -> Result<CallingPeer, Status> {
+        let caller = self.shared.pins.check_call(credentials, false).await?;
+        self.shared
+            .locator
+            .admit(caller.node, &credentials.source)
+            .await?;
+        if let Some(traffic) = connection {
+            traffic.belongs_to(|| self.shared.meters.of(caller.node).traffic.clone());
+        }
         Ok(caller)
     }
 
     async fn caller<T>(&self, request: &Request<T>) -> Result<CallingPeer, Status> {
-        let caller = self.check(request.metadata()).await?;
-        // Attribute this connection's traffic to the caller from now on.
-        if let Some(traffic) = connection_of(request) {
-            traffic.belongs_to(|| self.shared.meters.of(caller.node).traffic.clone());
-        }
-        Ok(caller)
+        let credentials = Credentials::of(request.metadata())?;
+        self.check(&credentials, connection_of(request)).await
     }
 
     /// Checks that a caller who asks for this member's data is a member of the cluster. Returns consensus if it is
@@ -320,6 +328,153 @@ impl PeerService {
     }
 }
 
+/// The frequent calls, which arrive on a [stream](calls) or on their own.
+impl PeerService {
+    pub(super) async fn answer(
+        &self,
+        credentials: &Credentials,
+        request: call::Request,
+    ) -> Result<call_result::Response, Status> {
+        use {call::Request as Asked, call_result::Response as Answer};
+        let caller = self.check(credentials, None).await?;
+        Ok(match request {
+            Asked::Heartbeat(it) => {
+                Answer::Heartbeat(self.answer_heartbeat(caller, it, Route::Call).await?)
+            }
+            Asked::ReadIndex(it) => Answer::ReadIndex(self.answer_read_index(caller, it).await?),
+            Asked::Forward(it) => Answer::Forward(self.answer_forward(it).await?),
+            Asked::Lease(it) => Answer::Lease(self.answer_lease(caller, it).await?),
+            Asked::Hello(it) => Answer::Hello(self.answer_hello(caller, it)?),
+        })
+    }
+
+    pub(super) async fn answer_heartbeat(
+        &self,
+        caller: CallingPeer,
+        request: peer::AppendRequest,
+        route: Route,
+    ) -> Result<peer::AppendResponse, Status> {
+        let (consensus, report) = (self.consensus()?, request.report);
+        let purpose = match report {
+            Some(report) if report.lacks_quorum => Purpose::Search,
+            _ if request.only_asks => Purpose::Read,
+            _ => Purpose::Heartbeat,
+        };
+        if let Ok(leader) = self.sender_of(caller, request.vote)
+            && consensus.is_rival(&leader)
+        {
+            Box::pin(consensus.outbid(&leader)).await;
+        }
+        let request = self.read_append(caller, request)?;
+        let meter = self.shared.meters.of(caller.node);
+        meter.note_call();
+        if let Some(report) = report {
+            consensus
+                .election()
+                .note_leader_report(&request, report, route);
+        }
+        let report = report.filter(|_| route != Route::Unanswered);
+        if let Some(millis) = report.and_then(|it| it.round_trip_ms) {
+            let round_trip = Duration::from_millis(millis.into());
+            meter
+                .state
+                .lock()
+                .round_trip
+                .record(round_trip, Instant::now());
+        }
+        let answer = heartbeat::answer(consensus, request, purpose).await?;
+        let is_probe =
+            report.is_some() && route == Route::Call && meter.state.lock().is_probe_due();
+        let hello = is_probe.then(|| self.answer_hello(caller, peer::HelloRequest::default()));
+        Ok(peer::AppendResponse {
+            report: report.map(|_| self.report(consensus)),
+            hello: hello.and_then(Result::ok),
+            ..wire::answer_to_proto(&answer)
+        })
+    }
+
+    async fn answer_read_index(
+        &self,
+        caller: CallingPeer,
+        request: peer::ReadIndexRequest,
+    ) -> Result<peer::ReadIndexResponse, Status> {
+        let asker = Asker::of(caller.node, request.vote);
+        let answer = self.consensus()?.read_index_for(asker).await;
+        let position = answer.map_err(|failure| match failure {
+            ReadFailure::NotLeader => Status::failed_precondition("not leader"),
+            ReadFailure::NoQuorum => Status::unavailable("no quorum"),
+            ReadFailure::Stopped => stopped("fatal"),
+        })?;
+        Ok(peer::ReadIndexResponse {
+            leader: self.shared.pins.me().node,
+            position: Some(wire::position_to_proto(position)),
+        })
+    }
+
+    async fn answer_forward(
+        &self,
+        batch: peer::ForwardRequest,
+    ) -> Result<peer::ForwardResponse, Status> {
+        let consensus = self.consensus()?;
+        let calls = self.shared.node.get().map(|it| &it.forward);
+        // The batch was definitely not accepted, so the caller retries.
+        let calls = calls.ok_or_else(|| Status::failed_precondition("this member is starting"))?;
+        let _counted = self.shared.meters.forwarded.raised();
+        forward::forward(consensus, calls, &self.shared.forwards, batch).await
+    }
+
+    async fn answer_lease(
+        &self,
+        caller: CallingPeer,
+        request: peer::LeaseRequest,
+    ) -> Result<peer::LeaseResponse, Status> {
+        let queue = &self.node()?.lease;
+        let (answer, answered) = oneshot::channel();
+        let call = LeaseCall {
+            questions: request.questions,
+            asker: Asker::of(caller.node, request.vote),
+            answer,
+        };
+        let queued = queue.try_send(call);
+        queued.map_err(|_| Status::resource_exhausted("too many lease requests"))?;
+        // The caller has its own deadline.
+        answered.await.map_err(stopped)
+    }
+
+    fn answer_hello(
+        &self,
+        caller: CallingPeer,
+        request: peer::HelloRequest,
+    ) -> Result<peer::HelloResponse, Status> {
+        if let process @ 1.. = request.stopping_process {
+            self.shared.meters.of(caller.node).state.lock().stopping = Some(process);
+        }
+        if !self.donor().status.lock().repairing.is_empty() {
+            // Fail the probe, so that the caller doesn't count on this member for a quorum.
+            return Err(Status::unavailable("this member is repairing its files"));
+        }
+        let consensus = self.running();
+        let disk_space = consensus.map(Consensus::disk_space);
+        let last_log = consensus
+            .map(|it| it.log().state())
+            .and_then(|log| log.last.or(log.purged))
+            .or(self.shared.stored_end);
+        Ok(peer::HelloResponse {
+            known_incarnation: caller.known.unwrap_or(0),
+            incarnation: self.shared.pins.me().incarnation,
+            origin: self.shared.pins.origin(),
+            has_joined_restore: self.shared.pins.attempt().is_some(),
+            level: levels::supported_level(),
+            disk: disk_space.map_or(Disk::HasRoom, Disk::from).into(),
+            last_log: last_log.map(wire::position_to_proto),
+            process: self.shared.pins.process(),
+            moved: self.shared.locator.moved(),
+            report: consensus.map(|it| self.report(it)),
+            reports_version: self.shared.meters.reports_version(),
+        })
+    }
+}
+
 fn starting() -> Status {
     Status::unavailable("this member is starting")
 }
@@ -375,37 +530,8 @@ impl Peer for PeerService {
         request: Request<peer::AppendRequest>,
     ) -> Result<Response<peer::AppendResponse>, Status> {
         let caller = self.caller(&request).await?;
-        let consensus = self.consensus()?;
-        let request = request.into_inner();
-        let report = request.report;
-        let purpose = match report {
-            Some(report) if report.lacks_quorum => Purpose::Search,
-            _ if request.only_asks => Purpose::Read,
-            _ => Purpose::Heartbeat,
-        };
-        if let Ok(leader) = self.sender_of(caller, request.vote)
-            && consensus.is_rival(&leader)
-        {
-            consensus.outbid(&leader).await;
-        }
-        let request = self.read_append(caller, request)?;
-        let meter = self.shared.meters.of(caller.node);
-        meter.note_call();
-        if let Some(report) = report {
-            consensus.election().note_leader_report(&request, report);
-            if let Some(millis) = report.round_trip_ms {
-                meter
-                    .state
-                    .lock()
-                    .round_trip
-                    .record(Duration::from_millis(millis.into()), Instant::now());
-            }
-        }
-        let answer = heartbeat::answer(consensus, request, purpose).await?;
-        Ok(Response::new(peer::AppendResponse {
-            report: report.map(|_| self.report(consensus)),
-            ..wire::answer_to_proto(&answer)
-        }))
+        let answer = self.answer_heartbeat(caller, request.into_inner(), Route::Call);
+        answer.await.map(Response::new)
     }
 
     async fn pulse(
@@ -429,9 +555,10 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peer::Call>>,
     ) -> Result<Response<Self::CallsStream>, Status> {
-        self.caller(&request).await?;
-        let (headers, _, calls) = request.into_parts();
-        Ok(Response::new(calls::results(self.clone(), headers, calls)))
+        let caller = Credentials::of(request.metadata())?;
+        self.check(&caller, connection_of(&request)).await?;
+        let calls = request.into_inner();
+        Ok(Response::new(calls::results(self.clone(), caller, calls)))
     }
 
     async fn vote(
@@ -565,17 +692,8 @@ impl Peer for PeerService {
         request: Request<peer::ReadIndexRequest>,
     ) -> Result<Response<peer::ReadIndexResponse>, Status> {
         let caller = self.caller(&request).await?;
-        let asker = Asker::of(caller.node, request.into_inner().vote);
-        let answer = self.consensus()?.read_index_for(asker).await;
-        let position = answer.map_err(|failure| match failure {
-            ReadFailure::NotLeader => Status::failed_precondition("not leader"),
-            ReadFailure::NoQuorum => Status::unavailable("no quorum"),
-            ReadFailure::Stopped => stopped("fatal"),
-        })?;
-        Ok(Response::new(peer::ReadIndexResponse {
-            leader: self.shared.pins.me().node,
-            position: Some(wire::position_to_proto(position)),
-        }))
+        let answer = self.answer_read_index(caller, request.into_inner());
+        answer.await.map(Response::new)
     }
 
     async fn forward(
@@ -583,14 +701,9 @@ impl Peer for PeerService {
         request: Request<peer::ForwardRequest>,
     ) -> Result<Response<peer::ForwardResponse>, Status> {
         self.caller(&request).await?;
-        let consensus = self.consensus()?;
-        let calls = self.shared.node.get().map(|it| &it.forward);
-        // The batch was definitely not accepted, so the caller retries.
-        let calls = calls.ok_or_else(|| Status::failed_precondition("this member is starting"))?;
-        let _counted = self.shared.meters.forwarded.raised();
-        let (permits, batch) = (&self.shared.forwards, request.into_inner());
-        let answer = forward::forward(consensus, calls, permits, batch);
-        answer.await.map(Response::new)
+        self.answer_forward(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn lease(
@@ -598,19 +711,9 @@ impl Peer for PeerService {
         request: Request<peer::LeaseRequest>,
     ) -> Result<Response<peer::LeaseResponse>, Status> {
         let caller = self.caller(&request).await?;
-        let queue = &self.node()?.lease;
-        let (answer, answered) = oneshot::channel();
-        let request = request.into_inner();
-        let call = LeaseCall {
-            questions: request.questions,
-            asker: Asker::of(caller.node, request.vote),
-            answer,
-        };
-        let queued = queue.try_send(call);
-        queued.map_err(|_| Status::resource_exhausted("too many lease requests"))?;
-        // The caller has its own deadline.
-        let response = answered.await.map_err(stopped)?;
-        Ok(Response::new(response))
+        self.answer_lease(caller, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn hello(
@@ -618,37 +721,12 @@ impl Peer for PeerService {
         request: Request<peer::HelloRequest>,
     ) -> Result<Response<peer::HelloResponse>, Status> {
         let caller = self.caller(&request).await?;
-        if let process @ 1.. = request.get_ref().stopping_process {
-            self.shared.meters.of(caller.node).state.lock().stopping = Some(process);
-        }
-        if !self.donor().status.lock().repairing.is_empty() {
-            // Fail the probe, so that the caller doesn't count on this member for a quorum.
-            return Err(Status::unavailable("this member is repairing its files"));
-        }
-        let consensus = self.running();
-        if let Some(consensus) = consensus
+        let response = Response::new(self.answer_hello(caller, *request.get_ref())?);
+        if let Some(consensus) = self.running()
             && request.metadata().contains_key(members::CHECK_MEMBERSHIP)
         {
             consensus.membership_doubts().notify_one();
         }
-        let disk_space = consensus.map(Consensus::disk_space);
-        let last_log = consensus
-            .map(|it| it.log().state())
-            .and_then(|log| log.last.or(log.purged))
-            .or(self.shared.stored_end);
-        let response = Response::new(peer::HelloResponse {
-            known_incarnation: caller.known.unwrap_or(0),
-            incarnation: self.shared.pins.me().incarnation,
-            origin: self.shared.pins.origin(),
-            has_joined_restore: self.shared.pins.attempt().is_some(),
-            level: levels::supported_level(),
-            disk: disk_space.map_or(Disk::HasRoom, Disk::from).into(),
-            last_log: last_log.map(wire::position_to_proto),
-            process: self.shared.pins.process(),
-            moved: self.shared.locator.moved(),
-            report: consensus.map(|it| self.report(it)),
-            reports_version: self.shared.meters.reports_version(),
-        });
         Ok(super::large_packets::echo(&request, response))
     }
 
@@ -727,13 +805,12 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::ClaimRequest>,
     ) -> Result<Response<peer::ClaimResponse>, Status> {
-        let caller = self
-            .shared
-            .pins
-            .check_call(request.metadata(), true)
+        let credentials = Credentials::of(request.metadata())?;
+        let caller = self.shared.pins.check_call(&credentials, true).await?;
+        self.shared
+            .locator
+            .admit(caller.node, &credentials.source)
             .await?;
-        let source = Source::of(request.metadata());
-        self.shared.locator.admit(caller.node, source).await?;
         let answer = members::claim(self.consensus()?, caller).await;
         Ok(Response::new(answer))
     }
@@ -767,15 +844,6 @@ impl Peer for PeerService {
         let report = handler.exchange(request.into_inner()).await;
         let report = report.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(report))
-    }
-
-    async fn reports(
-        &self,
-        request: Request<peer::ReportsRequest>,
-    ) -> Result<Response<peer::ReportsResponse>, Status> {
-        self.caller(&request).await?;
-        let (me, since) = (self.shared.pins.me().node, request.get_ref().since);
-        Ok(Response::new(self.shared.meters.reports(me, since)))
     }
 
     async fn bundle_part(
@@ -812,6 +880,9 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::InspectRequest>,
     ) -> Result<Response<peer::InspectResponse>, Status> {
+        if let Some(shared) = self.shared.meters.shared(request.metadata()) {
+            return Ok(Response::new(shared));
+        }
         let me = self.shared.pins.me();
         let mut answer = peer::InspectResponse {
             restore_attempt: self.shared.pins.attempt().map(Into::into),

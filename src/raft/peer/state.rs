@@ -21,6 +21,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// How often a follower answers a heartbeat like a probe. It is under a second, so that the leader's probe never becomes due.
+const PROBE_GAP: Duration = Duration::from_millis(900);
 /// A silence longer than this counts as a lost connection, as in etcd (`DefaultConnReadTimeout`).
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
@@ -34,6 +36,8 @@ pub(super) struct PeerState {
     contact: Option<Contact>,
     /// The term and the sending time of the last heartbeat that the peer has accepted.
     pub(super) followed: Option<(u64, Instant)>,
+    /// When this member last answered one of the peer's heartbeats like a probe.
+    probed: Option<Instant>,
     presence: Presence,
     /// The peer's last report, and when it arrived.
     report: Option<(MemberReport, Instant)>,
@@ -127,6 +131,15 @@ impl PeerState {
         if self.presence == Presence::Gone {
             self.presence = Presence::Assumed;
         }
+    }
+
+    /// Whether to answer the peer's heartbeat like a probe. If so, the wait for the next one begins.
+    pub(super) fn is_probe_due(&mut self) -> bool {
+        let is_due = self.probed.is_none_or(|at| at.elapsed() >= PROBE_GAP);
+        if is_due {
+            self.probed = Some(Instant::now());
+        }
+        is_due
     }
 
     pub(super) fn is_gone(&self) -> bool {

@@ -9,6 +9,7 @@
 //! is down. The same bytes then travel in a call, because the quorum may depend on the receiver.
 
 use super::file::SnapshotFile;
+use crate::peer::calls::line;
 use crate::peer::dialler::Dialler;
 use crate::peer::links::{Client, Lane, PeerLinks};
 use crate::peer::reversal;
@@ -35,6 +36,8 @@ const MESSAGE_BYTES: usize = 256 << 10;
 /// A new connection from a peer.
 pub enum PeerConnection {
     Calls(Stream),
+    /// A leader's [line](mod@line).
+    Heartbeats(Stream),
     /// Anything else, presumably HTTP/1.
     Http1(Stream),
     /// The files of the offer with this ticket.
@@ -52,6 +55,9 @@ impl PeerConnection {
         stream.read_exact(&mut first).await?;
         if first == *b"PRI * HT" {
             return Ok(Self::Calls(stream.unread(first.to_vec())));
+        }
+        if first == line::GREETING {
+            return Ok(Self::Heartbeats(stream));
         }
         if first == reversal::GREETING {
             return Ok(Self::Reversed(stream.read_u64_le().await?, stream));

@@ -12,7 +12,7 @@
 //! | whether a leader still has a majority, and so accepts writes | [`Consensus::has_quorum`] |
 //!
 //! The checks need no wake-ups of their own. A leader sends its [`heartbeats`] from them, and a follower runs one
-//! whenever a heartbeat arrives.
+//! whenever it answers one.
 //!
 //! With intact files, none of this affects safety. openraft still grants one vote per term, and only to a candidate whose log is up to
 //! date. Reads are confirmed by their own quorum round.
@@ -140,8 +140,12 @@ impl Consensus {
 
     /// Whether [`Self::status`] would name a leader. This is much cheaper.
     pub fn has_leader(&self) -> bool {
+        self.leader().is_some()
+    }
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         let metrics = self.raft().metrics();
-        self.active_leader(&metrics.borrow_watched()).0.is_some()
+        self.active_leader(&metrics.borrow_watched()).0
     }
 
     /// Whether this leader can keep reporting itself as the leader. Unlike the quorum check for writes, this doesn't
@@ -262,7 +266,6 @@ impl ElectionTask {
         };
         let mut due = Instant::now();
         while let Some(running) = consensus.upgrade() {
-            leaders.hint();
             let now = Instant::now();
             if now - due > LATENESS_MAX {
                 state.timer.lock().discount(now - due, now);

@@ -2,6 +2,7 @@
 
 use super::heartbeats::Heard;
 use super::timer::ElectionTimer;
+use crate::peer::append::heartbeat::Route;
 use crate::type_config::{TypeConfig, Vote};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
@@ -24,7 +25,7 @@ pub(crate) struct ElectionState {
     led_term: AtomicU64,
     /// Notified when `led_term` grows.
     pub(in crate::consensus) new_leader: Notify,
-    /// Notified when a heartbeat arrives.
+    /// Notified when a heartbeat needs a response.
     pub(super) heartbeat: Notify,
     pub(super) heard: Mutex<Heard>,
     /// Each member's newest stream of entries. A deposed leader can open one after the current leader has.
@@ -98,11 +99,6 @@ impl ElectionState {
         }
     }
 
-    pub(crate) fn note_heartbeat(&self, leader: &Vote) {
-        self.renew(leader);
-        self.heartbeat.notify_one();
-    }
-
     /// The leader of a term later than `term`, and that leader's term. openraft reports a new leader only after saving
     /// the vote, so its report is late on a slow disk and never comes on a hung one.
     pub(crate) fn leader_after(&self, term: u64) -> Option<(NodeId, u64)> {
@@ -142,12 +138,16 @@ impl ElectionState {
         &self,
         heartbeat: &AppendEntriesRequest<TypeConfig>,
         report: LeaderReport,
+        route: Route,
     ) {
         self.leader_applied.store(report.applied, Relaxed);
+        if route != Route::Unanswered {
+            self.heartbeat.notify_one();
+        }
         // A deposed leader's heartbeat has lost its commit position, and confirms nothing.
         let commit = heartbeat.leader_commit.map_or(u64::MAX, |it| it.index);
         let mut heard = self.heard.lock();
-        heard.note(&heartbeat.vote, commit, report, Instant::now());
+        heard.note(&heartbeat.vote, commit, report, route, Instant::now());
     }
 
     /// A member has opened a stream of entries on this connection.

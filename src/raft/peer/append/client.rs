@@ -5,6 +5,7 @@
 //! the entries in flight.
 
 use super::commit_notices::NoticeFilter;
+use crate::peer::calls::line::Line;
 use crate::peer::identity::OpensEntries;
 use crate::peer::links::{Lane, PeerLinks};
 use crate::peer::meters::PeerMeter;
@@ -46,22 +47,40 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
     }
 }
 
-/// Sends a heartbeat on the control connection. The follower reports only if the leader does.
-pub(crate) async fn send_heartbeat(
-    links: &PeerLinks,
+/// A heartbeat as it is sent. The follower reports only if the leader does.
+pub(crate) fn heartbeat_call(
     meter: &PeerMeter,
     request: &AppendEntriesRequest<TypeConfig>,
     report: Option<peer::LeaderReport>,
-) -> RpcResult<(AppendResult<TypeConfig>, Option<peer::MemberReport>)> {
+) -> peer::AppendRequest {
+    peer::AppendRequest {
+        only_asks: report.is_some_and(|it| it.lacks_quorum),
+        report,
+        ..wire::append_to_proto(request, meter.acknowledged.last(&request.vote))
+    }
+}
+
+/// Sends a heartbeat on the control connection, unless a `line` gets a response within its time limit.
+pub(crate) async fn send_heartbeat(
+    links: &PeerLinks,
+    line: Option<(&mut Line, Duration)>,
+    meter: &PeerMeter,
+    request: &AppendEntriesRequest<TypeConfig>,
+    report: Option<peer::LeaderReport>,
+) -> RpcResult<(AppendResult<TypeConfig>, peer::AppendResponse)> {
     let exchange = async {
-        let call = peer::AppendRequest {
-            only_asks: report.is_some_and(|it| it.lacks_quorum),
-            report,
-            ..wire::append_to_proto(request, meter.acknowledged.last(&request.vote))
+        let call = heartbeat_call(meter, request, report);
+        let response = if let Some((line, limit)) = line
+            && let Some(response) = line.ask(&call, limit).await
+        {
+            response
+        } else {
+            let response = timeout(CALL_TIMEOUT, links.call(Lane::Control, call)).await;
+            response
+                .map_err(unreachable)?
+                .map_err(unreachable)?
+                .into_inner()
         };
-        let response = timeout(CALL_TIMEOUT, links.call(Lane::Control, call)).await;
-        let response = response.map_err(unreachable)?.map_err(unreachable)?;
-        let response = response.into_inner();
         let answer = wire::answer_from_proto(&response).map_err(unreachable)?;
         if request.prev_log_id.is_none() && matches!(answer, Err(AppendError::Conflict { .. })) {
             return Err(unreachable(
@@ -70,7 +89,7 @@ pub(crate) async fn send_heartbeat(
         }
         let checked = meter.acknowledged.answered(&request.vote, &answer);
         checked.map_err(unreachable)?;
-        Ok((answer, response.report))
+        Ok((answer, response))
     };
     exchange.await.inspect_err(|_| {
         meter.heartbeat_failures.increment();
@@ -90,7 +109,8 @@ impl PeerNetwork {
                 applied: *self.applied.borrow(),
                 ..peer::LeaderReport::default()
             });
-            let (answer, _) = send_heartbeat(&self.links()?, &self.meter, &request, report).await?;
+            let (answer, _) =
+                send_heartbeat(&self.links()?, None, &self.meter, &request, report).await?;
             Ok(answer)
         }))
     }

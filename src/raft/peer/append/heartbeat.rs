@@ -16,7 +16,7 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 use quorate_base::canary::{Canary, planted};
 use std::pin::pin;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 /// How long a heartbeat waits for openraft's response, which also checks that the logs match.
@@ -38,6 +38,17 @@ pub(in crate::peer) enum Purpose {
     Search,
 }
 
+/// How a heartbeat has arrived.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// On the control connection.
+    Call,
+    /// On a [line](crate::peer::calls::line), whose last answered heartbeat arrived at this time.
+    Line(Option<Instant>),
+    /// On a line, and the leader wants no response. Its round trip means nothing.
+    Unanswered,
+}
+
 pub(in crate::peer) async fn answer(
     consensus: &Consensus,
     request: Request,
@@ -49,7 +60,7 @@ pub(in crate::peer) async fn answer(
         return append(consensus, request).await;
     }
     match purpose {
-        Purpose::Heartbeat => consensus.election().note_heartbeat(&leader),
+        Purpose::Heartbeat => consensus.election().renew(&leader),
         Purpose::Read => consensus.election().record_call(&leader),
         Purpose::Search => return Ok(Ok(None)),
     }

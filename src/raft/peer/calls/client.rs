@@ -59,7 +59,7 @@ pub(in crate::peer) async fn carry(
     mut client: Client,
     identity: IdentityHeaders,
 ) {
-    let (session, calls) = Session::new(slot, move || identity.changing());
+    let (session, calls) = Session::new(slot, identity.into_changes());
     if let Ok(results) = client.calls(calls).await {
         session.run(results.into_inner()).await;
     }
@@ -75,9 +75,9 @@ struct Session<'a> {
 
 impl<'a> Session<'a> {
     /// Returns the session, and the stream of messages to send.
-    fn new<H: Fn() -> ChangingHeaders>(
+    fn new<H: FnMut() -> Option<ChangingHeaders>>(
         slot: &'a CallStream,
-        headers: H,
+        mut headers: H,
     ) -> (Self, impl Stream<Item = Call> + use<H>) {
         let (queue, mut queued) = mpsc::channel::<Queued>(QUEUE_MAX);
         let sent: Sent = Arc::new(Mutex::new(Some(Default::default())));
@@ -87,7 +87,7 @@ impl<'a> Session<'a> {
             sent: sent.clone(),
             reason: "the connection was closed".to_owned(),
         };
-        let (mut number, mut known) = (0, None);
+        let mut number = 0;
         let calls = stream::poll_fn(move |context| {
             while let Some((request, answer)) = ready!(queued.poll_recv(context)) {
                 let mut sent = sent.lock();
@@ -98,11 +98,9 @@ impl<'a> Session<'a> {
                 let cancelled = abandoned.map(|(number, _)| number).collect();
                 number += 1;
                 sent.insert(number, answer);
-                let now = Some(headers());
-                let has_changed = std::mem::replace(&mut known, now.clone()) != now;
                 let mut call = Call {
                     number,
-                    headers: now.filter(|_| has_changed),
+                    headers: headers(),
                     cancelled,
                     request: Some(request),
                     ..Call::default()
@@ -153,13 +151,12 @@ impl Drop for Session<'_> {
 mod tests {
     use super::*;
     use crate::peer::calls::server;
-    use crate::peer::identity::Source;
+    use crate::peer::identity::Credentials;
     use futures_util::future::pending;
     use futures_util::{FutureExt, poll};
     use quorate_proto::peer::{ForwardRequest, ForwardResponse};
     use std::pin::pin;
     use tonic::Code;
-    use tonic::metadata::MetadataMap;
 
     const HANGS: u32 = 0;
     const IS_REJECTED: u32 = 1;
@@ -179,19 +176,21 @@ mod tests {
         running: &Arc<()>,
     ) -> impl Future<Output = ()> + use<'a> {
         let (moved_to, running) = (moved_to.clone(), Arc::downgrade(running));
-        let (session, calls) = Session::new(slot, move || ChangingHeaders {
-            moved_to: Some((*moved_to.lock()).into()),
-            ..ChangingHeaders::default()
+        let (session, calls) = Session::new(slot, move || {
+            Some(ChangingHeaders {
+                moved_to: Some((*moved_to.lock()).into()),
+                ..ChangingHeaders::default()
+            })
         });
         let results = server::run(
-            MetadataMap::new(),
+            Credentials::default(),
             calls.map(Ok),
-            move |headers, request| {
+            move |caller, request| {
                 let (call::Request::Forward(request), running) = (request, running.upgrade())
                 else {
                     panic!("only batches are sent");
                 };
-                let length = u32::try_from(Source::of(&headers).moved_to[0].len()).unwrap();
+                let length = u32::try_from(caller.source.moved_to[0].len()).unwrap();
                 async move {
                     let _running = running;
                     match request.timeout_ms {

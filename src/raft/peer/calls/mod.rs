@@ -5,9 +5,11 @@
 //! them, and they don't wait for each other. Every result carries its call's number. So a leader that confirms a read
 //! needs no clock to know that a response was sent after its request.
 //!
-//! An unchanged heartbeat or probe shrinks to its number ([`repeats`]). While no stream is open, each call is a separate gRPC call.
+//! An unchanged heartbeat or probe shrinks to its number ([`repeats`]). While no stream is open, each call is a separate
+//! gRPC call. On a healthy link, most heartbeats take a cheaper way still: the [line](mod@line).
 
 mod client;
+pub(crate) mod line;
 mod repeats;
 mod server;
 
@@ -15,11 +17,8 @@ pub(super) use client::{CallStream, carry};
 pub(super) use server::results;
 
 use super::links::Client;
-use super::service::PeerService;
-use quorate_proto::peer::peer_server::Peer;
 use quorate_proto::peer::{self, call, call_result};
-use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Response, Status};
+use tonic::{Response, Status};
 
 /// A request that can use the stream.
 pub trait Frequent: prost::Message + Clone {
@@ -53,19 +52,6 @@ macro_rules! frequent {
                 client.$method(self).await
             }
         })*
-
-        async fn handle(
-            service: &PeerService,
-            headers: MetadataMap,
-            request: call::Request,
-        ) -> Result<call_result::Response, Status> {
-            match request {
-                $(call::Request::$kind(request) => {
-                    let request = Request::from_parts(headers, Extensions::default(), request);
-                    Ok(call_result::Response::$kind(service.$method(request).await?.into_inner()))
-                })*
-            }
-        }
     };
 }
 

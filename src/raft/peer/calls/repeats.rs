@@ -29,6 +29,7 @@ fn report_in(request: &mut Option<Request>) -> Option<&mut LeaderReport> {
 
 fn kind_of(response: &Response) -> Option<Repeated> {
     match response {
+        Response::Heartbeat(it) if it.hello.is_some() => Some(Repeated::Hello),
         Response::Heartbeat(it) if it.report.is_some() => Some(Repeated::Heartbeat),
         Response::Hello(_) => Some(Repeated::Hello),
         _ => None,
@@ -37,7 +38,7 @@ fn kind_of(response: &Response) -> Option<Repeated> {
 
 impl Repeats {
     pub(super) fn shorten_call(&mut self, call: &mut Call) {
-        call.offers_repeats = call.number == 1;
+        call.offers_repeats = call.number == 1 && !self.is_agreed;
         let Some(round_trip) = report_in(&mut call.request).map(|it| it.round_trip_ms) else {
             return;
         };

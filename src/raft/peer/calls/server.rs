@@ -1,38 +1,38 @@
 //! The receiver's side: runs a stream's calls at the same time, and returns each result as soon as it is ready.
 
 use super::repeats::Repeats;
-use crate::peer::identity::set_headers;
+use crate::peer::identity::Credentials;
 use crate::peer::service::PeerService;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, Stream, StreamExt};
 use quorate_proto::peer::{Call, CallError, CallResult, call, call_result};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::task::{Poll, ready};
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 
 type Outcome = Result<call_result::Response, Status>;
 
 pub(in crate::peer) fn results(
     service: PeerService,
-    headers: MetadataMap,
+    caller: Credentials,
     calls: tonic::Streaming<Call>,
 ) -> BoxStream<'static, Result<CallResult, Status>> {
-    let results = run(headers, calls, move |headers, request| {
+    let results = run(caller, calls, move |caller, request| {
         let service = service.clone();
-        async move { super::handle(&service, headers, request).await }.boxed()
+        async move { service.answer(&caller, request).await }.boxed()
     });
     results.map(Ok).boxed()
 }
 
 /// Runs each call and yields its result. When `calls` ends, any calls that are still running are canceled.
 pub(super) fn run(
-    headers: MetadataMap,
+    caller: Credentials,
     calls: impl Stream<Item = Result<Call, Status>> + Unpin,
-    handle: impl Fn(MetadataMap, call::Request) -> BoxFuture<'static, Outcome>,
+    handle: impl Fn(Arc<Credentials>, call::Request) -> BoxFuture<'static, Outcome>,
 ) -> impl Stream<Item = CallResult> {
-    let (mut headers, mut calls) = (headers, calls);
+    let (mut caller, mut calls) = (Arc::new(caller), calls);
     let mut repeats = Repeats::default();
     let mut running = FuturesUnordered::new();
     let mut aborts: BTreeMap<u64, AbortHandle> = BTreeMap::new();
@@ -52,14 +52,14 @@ pub(super) fn run(
             let cancelled = call.cancelled.iter().filter_map(|it| aborts.get(it));
             cancelled.for_each(AbortHandle::abort);
             if let Some(changed) = &call.headers {
-                set_headers(&mut headers, changed);
+                Arc::make_mut(&mut caller).update(changed);
             }
             let Some(request) = call.request else {
                 let unknown = Status::unimplemented("unknown call");
                 return Poll::Ready(Some(result(call.number, Err(unknown))));
             };
             let ((outcome, abort), number) =
-                (abortable(handle(headers.clone(), request)), call.number);
+                (abortable(handle(caller.clone(), request)), call.number);
             aborts.insert(number, abort);
             running.push(outcome.map(move |outcome| (number, outcome)));
         }

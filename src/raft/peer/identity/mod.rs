@@ -105,9 +105,26 @@ impl IdentityHeaders {
         }
     }
 
-    /// What a call would send now.
-    pub(super) fn changing(&self) -> ChangingHeaders {
-        self.with_history(self.pins.history().brief())
+    /// The headers that never change, as [`Credentials::new`] takes them.
+    pub(super) fn numbers(&self) -> [u64; 6] {
+        let (me, process) = (self.pins.me(), self.pins.process());
+        [
+            PEER_PROTOCOL,
+            me.cluster,
+            self.to,
+            me.node,
+            me.incarnation,
+            process,
+        ]
+    }
+
+    /// For a stream of calls: returns the headers for the next call, unless they are those of the last.
+    pub(super) fn into_changes(self) -> impl FnMut() -> Option<ChangingHeaders> + Send {
+        let mut known = None;
+        move || {
+            let now = (self.with_history(None), self.pins.history());
+            (known.as_ref() != Some(&now)).then(|| self.with_history(known.insert(now).1.brief()))
+        }
     }
 
     fn with_history(&self, history: Option<History>) -> ChangingHeaders {
@@ -146,7 +163,7 @@ impl tonic::service::Interceptor for IdentityHeaders {
 }
 
 /// Replaces the headers that can change.
-pub(super) fn set_headers(metadata: &mut MetadataMap, headers: &ChangingHeaders) {
+fn set_headers(metadata: &mut MetadataMap, headers: &ChangingHeaders) {
     for (key, number) in [
         (ATTEMPT, headers.attempt),
         (TO_INCARNATION, headers.to_incarnation),
@@ -165,6 +182,7 @@ pub(super) fn set_headers(metadata: &mut MetadataMap, headers: &ChangingHeaders)
 }
 
 /// Where a call comes from, for the [`locator`](super::locator).
+#[derive(Clone, Default)]
 pub(super) struct Source {
     /// Identifies the caller's process.
     pub process: u64,
@@ -176,20 +194,87 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn of(metadata: &MetadataMap) -> Self {
-        let process = metadata.get(PROCESS);
-        let process = process.and_then(|value| value.to_str().ok()?.parse().ok());
-        let moved_to = metadata.get_bin(MOVED_TO).and_then(|value| {
-            let bytes = value.to_bytes().ok()?;
-            let urls = str::from_utf8(&bytes).ok()?.split(',');
-            Some(urls.take(MOVED_URLS_MAX).map(str::to_owned).collect())
-        });
-        let history = metadata.get_bin(HISTORY).and_then(|it| it.to_bytes().ok());
+        let bytes = |key| metadata.get_bin(key).and_then(|it| it.to_bytes().ok());
+        let process = number(metadata, PROCESS).unwrap_or(0);
+        Self::new(
+            process,
+            bytes(MOVED_TO).as_deref(),
+            bytes(HISTORY).as_deref(),
+        )
+    }
+
+    fn new(process: u64, moved_to: Option<&[u8]>, history: Option<&[u8]>) -> Self {
+        let urls = moved_to.and_then(|it| str::from_utf8(it).ok());
+        let urls = urls.into_iter().flat_map(|it| it.split(','));
         Self {
-            history: history.and_then(|it| History::decode(&it)),
-            process: process.unwrap_or(0),
-            moved_to: moved_to.unwrap_or_default(),
+            process,
+            moved_to: urls.take(MOVED_URLS_MAX).map(str::to_owned).collect(),
+            history: history.and_then(History::decode),
         }
     }
+}
+
+/// What a caller says about itself. A stream of calls decodes this only when it changes, but checks it for every call.
+#[derive(Clone, Default)]
+pub(super) struct Credentials {
+    cluster: ClusterId,
+    to: NodeId,
+    node: NodeId,
+    incarnation: u64,
+    attempt: Option<u64>,
+    to_incarnation: Option<u64>,
+    pub source: Source,
+}
+
+impl Credentials {
+    pub(super) fn new(numbers: [u64; 6]) -> Result<Self, Status> {
+        let [protocol, cluster, to, node, incarnation, process] = numbers;
+        if protocol != PEER_PROTOCOL {
+            return Err(Status::failed_precondition(format!(
+                "unsupported peer protocol {protocol}: this member uses {PEER_PROTOCOL}"
+            )));
+        }
+        Ok(Self {
+            cluster,
+            to,
+            node,
+            incarnation,
+            source: Source::new(process, None, None),
+            ..Self::default()
+        })
+    }
+
+    pub(super) fn of(metadata: &MetadataMap) -> Result<Self, Status> {
+        let mut numbers = [0; 6];
+        for (value, key) in numbers
+            .iter_mut()
+            .zip([PROTOCOL, CLUSTER, TO, FROM, INCARNATION])
+        {
+            *value = number(metadata, key)?;
+        }
+        let optional = |key| metadata.get(key).map(|_| number(metadata, key)).transpose();
+        Ok(Self {
+            attempt: optional(ATTEMPT)?,
+            to_incarnation: optional(TO_INCARNATION)?,
+            source: Source::of(metadata),
+            ..Self::new(numbers)?
+        })
+    }
+
+    pub(super) fn update(&mut self, headers: &ChangingHeaders) {
+        let (moved_to, history) = (headers.moved_to.as_deref(), headers.history.as_deref());
+        (self.attempt, self.to_incarnation) = (headers.attempt, headers.to_incarnation);
+        self.source = Source::new(self.source.process, moved_to, history);
+    }
+}
+
+fn number(metadata: &MetadataMap, key: &'static str) -> Result<u64, Status> {
+    let value = metadata.get(key).and_then(|value| value.to_str().ok());
+    value.and_then(|text| text.parse().ok()).ok_or_else(|| {
+        Status::failed_precondition(format!(
+            "peer request has no {key}: the caller may not be a member"
+        ))
+    })
 }
 
 pub(super) const DUPLICATE: &str = "a copy of this data directory is already running";
@@ -213,7 +298,7 @@ pub(super) const BOOTSTRAPPED: &str = "has already been bootstrapped";
 
 /// A caller that has passed the checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CallingPeer {
+pub(crate) struct CallingPeer {
     pub node: NodeId,
     pub incarnation: u64,
     /// The caller's claimed or pinned incarnation before this call, if any.
@@ -504,35 +589,22 @@ impl Pins {
             && mirrored_file::mend(self.inner.disk.as_ref(), &self.inner.path, &file)?)
     }
 
-    /// Checks the headers of a call, and pins the caller's incarnation.
+    /// Checks a caller, and pins its incarnation. If `is_claim` is set, a latecomer is accepted too, but isn't pinned.
     ///
-    /// A removed member gets `PERMISSION_DENIED`. Missing or mismatched headers get `FAILED_PRECONDITION`.
-    pub async fn check(&self, metadata: &MetadataMap) -> Result<CallingPeer, Status> {
-        self.check_call(metadata, false).await
-    }
-
-    /// Like `check`. If `is_claim` is set, a latecomer is accepted too, but isn't pinned.
+    /// A removed member gets `PERMISSION_DENIED`. Mismatched credentials get `FAILED_PRECONDITION`.
     pub(super) async fn check_call(
         &self,
-        metadata: &MetadataMap,
+        caller: &Credentials,
         is_claim: bool,
     ) -> Result<CallingPeer, Status> {
         let me = self.inner.me;
-        let number = |key: &'static str| -> Result<u64, Status> {
-            let value = metadata.get(key).and_then(|value| value.to_str().ok());
-            value.and_then(|text| text.parse().ok()).ok_or_else(|| {
-                Status::failed_precondition(format!(
-                    "peer request has no {key}: the caller may not be a member"
-                ))
-            })
-        };
-        let protocol = number(PROTOCOL)?;
-        if protocol != PEER_PROTOCOL {
-            return Err(Status::failed_precondition(format!(
-                "unsupported peer protocol {protocol}: this member uses {PEER_PROTOCOL}"
-            )));
-        }
-        let cluster = number(CLUSTER)?;
+        let Credentials {
+            cluster,
+            to,
+            node,
+            incarnation,
+            ..
+        } = *caller;
         if cluster != me.cluster {
             return Err(Status::failed_precondition(format!(
                 "{OTHER_CLUSTER}: got {}, but this member belongs to {}",
@@ -540,7 +612,6 @@ impl Pins {
                 HexId(me.cluster)
             )));
         }
-        let to = number(TO)?;
         if to != me.node {
             return Err(Status::failed_precondition(format!(
                 "a request for member {} reached member {}",
@@ -548,11 +619,8 @@ impl Pins {
                 HexId(me.node)
             )));
         }
-        let node = number(FROM)?;
-        let incarnation = number(INCARNATION)?;
-        let optional = |key| metadata.get(key).map(|_| number(key)).transpose();
-        let has_joined = self.check_attempt(optional(ATTEMPT)?)?;
-        let expected = optional(TO_INCARNATION)?;
+        let has_joined = self.check_attempt(caller.attempt)?;
+        let expected = caller.to_incarnation;
         if let Some(expected) = expected
             && expected != me.incarnation
             && Some(expected) != self.attempt_id()

@@ -24,6 +24,12 @@ fn pins(dir: &Path, worker: Worker) -> Pins {
     .unwrap()
 }
 
+impl Pins {
+    async fn check(&self, metadata: &MetadataMap) -> Result<CallingPeer, Status> {
+        self.check_call(&Credentials::of(metadata)?, false).await
+    }
+}
+
 /// The headers of a call from `peer` to node `to`.
 fn headers(peer: SelfIdentity, to: NodeId) -> MetadataMap {
     let dir = tempfile::tempdir().unwrap();
@@ -195,7 +201,9 @@ async fn stored_attempt_keeps_out_other_attempts_and_latecomers_without_a_claim(
     let mut call = headers(peer(late, 33), 1);
     call.insert(TO_INCARNATION, ME.incarnation.into());
     assert!(refusal(&pins, &call).await.contains("restored without"));
-    pins.check_call(&call, true).await.unwrap();
+    pins.check_call(&Credentials::of(&call).unwrap(), true)
+        .await
+        .unwrap();
     call.insert(ATTEMPT, (attempt + 1).into());
     assert!(refusal(&pins, &call).await.contains("restore mismatch"));
     assert_eq!(pins.known(late), None);
