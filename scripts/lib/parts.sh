@@ -132,14 +132,11 @@ part services ci alone "runs the manual's Rust and Go services through a killed,
 prepare_services() { needs_etcd; needs_go "the Go service"; }
 part_services() { test_services; }
 
-<<<<<<< HEAD
 part finding ci alone "checks that a run with three copies names the bug of a leader that doesn't fence its writes"
 part_finding() { test_one_finding; }
-=======
 part copies ci shared "hits two copies of a program with faults over TLS, and checks that nothing outlives them"
 prepare_copies() { need curl; need jq; }
 part_copies() { test_copies; }
->>>>>>> 512eea14 (tests: hit copies of a program with faults over TLS)
 
 part stories ci shared "replays the partition scenarios in cluster-tests/golden"
 part_stories() { "$LAB" script cluster-tests/golden/*.script; }
