@@ -27,6 +27,7 @@ use lab_judges::workload::{DEADLINE, Workload};
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -46,6 +47,8 @@ const OVERTAKE: Duration = Duration::from_secs(2);
 const CHANGE_WAIT: Duration = Duration::from_secs(7);
 /// How much later than its TTL a lease can expire, for example because of an election.
 const EXPIRY_SLACK: Duration = Duration::from_secs(15);
+/// How often a picked kind is tried before the run ends without it.
+const ATTEMPTS: usize = 3;
 
 pub(in super::super) struct Striker<'a> {
     faults: &'a ProgramFaults,
@@ -58,6 +61,8 @@ pub(in super::super) struct Striker<'a> {
     done: Mutex<Vec<Aim>>,
     /// Whether every kind that had a target has had its turn.
     has_picked_all: Cell<bool>,
+    /// The kinds that have missed their chance while the program's calls were failing.
+    thwarted: Mutex<BTreeSet<StrikeKind>>,
 }
 
 /// One fault to inject.
@@ -93,6 +98,7 @@ impl<'a> Striker<'a> {
             seed,
             done: Mutex::default(),
             has_picked_all: Cell::new(false),
+            thwarted: Mutex::default(),
         })
     }
 
@@ -111,7 +117,8 @@ impl<'a> Striker<'a> {
 
     /// When each fault that the run owes the program began, and how many it owes.
     ///
-    /// It owes every written fault. Of the picked ones, it owes the first of each kind that the program gives a chance.
+    /// It owes every written fault. Of the picked ones, it owes the first of each kind, unless the program ran
+    /// undisturbed and gave that kind no chance.
     pub(in super::super) fn owed(&self) -> (Vec<u64>, usize) {
         let choices = self.choices();
         let (log, done) = (self.taps.log.lock(), self.done.lock());
@@ -123,11 +130,12 @@ impl<'a> Striker<'a> {
         let first = |kind: &StrikeKind| strikes().find(|it| it.kind == *kind);
         let began = self.faults.picked.iter().filter_map(first);
         let began = Vec::from_iter(began.map(|it| it.began));
-        let untried = choices.iter().filter(|(kind, targets)| {
-            !targets.is_empty() && done.iter().all(|it| it.kind != *kind)
+        let missing = choices.iter().filter(|(kind, targets)| {
+            let is_untried = !targets.is_empty() && done.iter().all(|it| it.kind != *kind);
+            let is_due = is_untried && !self.has_picked_all.get();
+            first(kind).is_none() && (is_due || self.thwarted.lock().contains(kind))
         });
-        let untried = untried.filter(|_| !self.has_picked_all.get());
-        let owed = (began.len() + untried.count()).max(1);
+        let owed = (began.len() + missing.count()).max(1);
         (began, owed)
     }
 
@@ -148,7 +156,7 @@ impl<'a> Striker<'a> {
         }
     }
 
-    /// Picks faults until the time `until`, and until every kind has had its turn.
+    /// Picks faults until the time `until`, and until every kind has struck or is given up.
     async fn improvise(&self, until: u64) {
         let is_working = |log: &Log, copy: &usize| {
             let (mut calls, mut watchers) = (log.traffic.calls.iter(), log.traffic.watchers.iter());
@@ -168,7 +176,12 @@ impl<'a> Striker<'a> {
             let mut choices = self.choices();
             let is_late = self.recorder.now() >= until;
             let done = self.done.lock().clone();
-            choices.retain(|(kind, _)| !is_late || done.iter().all(|it| it.kind != *kind));
+            choices.retain(|(kind, _)| {
+                let attempts = done.iter().filter(|it| it.kind == *kind).count();
+                let log = self.taps.log.lock();
+                let mut strikes = log.traffic.transcript.strikes.iter();
+                !is_late || (attempts < ATTEMPTS && strikes.all(|it| it.kind != *kind))
+            });
             match pick(self.seed, &choices, &done) {
                 Some(aim) => {
                     // The time to react before the next fault. A watcher first has to reconnect.
@@ -201,7 +214,7 @@ impl<'a> Striker<'a> {
         length: Option<Duration>,
         wait: Duration,
     ) {
-        let kind = aim.kind;
+        let (kind, began) = (aim.kind, self.recorder.now());
         let random = draw(self.seed, self.done.lock().len());
         self.done.lock().push(aim.clone());
         let job = Job {
@@ -222,6 +235,11 @@ impl<'a> Striker<'a> {
         };
         if let Err(why) = outcome {
             say(self.recorder.now(), kind, &format!("skipped: {why:#}"));
+            let log = self.taps.log.lock();
+            let mut calls = log.traffic.calls.iter();
+            if calls.any(|it| it.sent >= began && it.error.is_some()) {
+                self.thwarted.lock().insert(kind);
+            }
         }
     }
 
@@ -322,10 +340,9 @@ impl<'a> Striker<'a> {
 
     async fn lose_response(&self, job: &Job) -> Result<()> {
         while let Some((caught, call)) = self.catch(job, job.limit).await {
-            let is_applied = self.release(caught, Fate::LoseResponse).await;
-            let text = format!("lost the response to {}", describe(&call));
-            drop(self.record(job, call.origin.copy, call.sent, text));
-            if is_applied {
+            if self.release(caught, Fate::LoseResponse).await {
+                let text = format!("lost the response to {}", describe(&call));
+                drop(self.record(job, call.origin.copy, call.sent, text));
                 return Ok(());
             }
         }
