@@ -20,10 +20,10 @@ const SECONDS: u64 = 60;
 
 /// The most that three members may use together in a second.
 const BUDGET: [(&str, u64); 4] = [
-    ("messages", 102),
-    ("bytes", 2050),
-    ("wake-ups", 108),
-    ("task polls", 650),
+    ("messages", 79),
+    ("bytes", 720),
+    ("wake-ups", 106),
+    ("task polls", 285),
 ];
 
 /// Runs in this thread, with the members' files under `root`. Returns the counts as text.
