@@ -11,7 +11,8 @@ use quorate_directory::{commit_mark, own_history};
 use quorate_raft::Consensus;
 use quorate_store::history::History;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 #[derive(Clone)]
@@ -53,12 +54,15 @@ pub(crate) struct CommitNotes {
     pub(super) worker: Worker,
     pub(super) marked: Option<Position>,
     pub(super) written: Option<History>,
+    /// Alive until the last write has ended.
+    pub(super) writing: Weak<()>,
 }
 
 impl Check for CommitNotes {
     async fn check(&mut self, _: &Facts) {
         let applied = self.consensus.store().load().applied();
-        let Some(position) = applied.filter(|_| applied != self.marked) else {
+        let is_due = applied != self.marked && self.writing.strong_count() == 0;
+        let Some(position) = applied.filter(|_| is_due) else {
             return;
         };
         self.marked = applied;
@@ -69,13 +73,23 @@ impl Check for CommitNotes {
             self.written.clone_from(&history);
         }
         let (disk, dir) = (self.disk.clone(), self.member_dir.clone());
-        let write = move || {
+        let writing = Arc::new(());
+        self.writing = Arc::downgrade(&writing);
+        // Waiting for the write would wake Raft's loop once more, which costs as much as the write.
+        self.worker.post(move || {
+            let _writing = writing;
             let marked = commit_mark::write(&*disk, &dir.join(Layout::Committed), position);
             let write_history = |it| own_history::write(&*disk, &dir.join(Layout::History), it);
-            marked.and(history.as_ref().map_or(Ok(()), write_history))
-        };
-        if let Ok(Err(error)) = self.worker.run(write).await {
-            tracing::debug!(%error, "cannot write the commit mark or the history file");
+            if let Err(error) = marked.and(history.as_ref().map_or(Ok(()), write_history)) {
+                tracing::debug!(%error, "cannot write the commit mark or the history file");
+            }
+        });
+    }
+
+    fn patience(&self) -> Duration {
+        match self.consensus.store().load().applied() == self.marked {
+            true => Duration::MAX,
+            false => Duration::ZERO,
         }
     }
 }

@@ -42,7 +42,7 @@ use quorate_raft::{
 use quorate_store::state_machine::StateMachine;
 use quorate_store::storage::{Ballast, Failure};
 use quorate_store::watch::Hub;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::error::Elapsed;
@@ -400,6 +400,7 @@ impl OpenMember {
             worker: self.closer.clone(),
             marked: consensus.store().load().applied(),
             written: None,
+            writing: Weak::new(),
         }
     }
 
