@@ -16,7 +16,7 @@ const TEST_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Detours {
     consensus: Consensus,
     relays: Links,
-    /// The peers to test. Empty while this member has a leader that works.
+    /// The peers to test. Empty while this member gets entries from a leader that works.
     candidates: watch::Sender<BTreeSet<NodeId>>,
 }
 

@@ -158,6 +158,11 @@ impl AvailabilityWatch {
         self.verdict.borrow().detour
     }
 
+    /// Whether large calls are known to reach `leader`. Entries normally show that, but a member on standby gets none.
+    pub(crate) fn has_tested_link_to(&self, leader: NodeId) -> bool {
+        !self.replica.is_on_standby() || self.detours.is_open(leader)
+    }
+
     /// Returns once this member no longer sends calls to `peer`, and that peer has stopped responding.
     ///
     /// Calls that were relayed to it should end then. If its process is paused, they would otherwise wait until it

@@ -77,7 +77,8 @@ impl AvailabilityWatch {
         let led = consensus.peers_with_leader(report_age);
         let meters = self.links.peers();
         let voters = status.voters.iter().copied();
-        let candidates = voters.filter(|node| *node != me && health.seeks_detour());
+        let needs_tests = health.seeks_detour() || self.replica.is_on_standby();
+        let candidates = voters.filter(|node| *node != me && needs_tests);
         self.detours.set_candidates(candidates.collect());
         let usable = led.iter().filter(|(node, report)| {
             self.detours.is_open(*node)

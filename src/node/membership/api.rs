@@ -77,9 +77,12 @@ impl Membership {
                     let links = self.links.to(leader, &member).ok()?;
                     // Only use a working connection. A call that has to dial would queue behind other dials, and could
                     // miss the next leader.
-                    return links.works(Lane::Relay).then(|| (leader, links.relay()));
+                    links.works(Lane::Relay).then_some(())?;
+                    if self.availability.has_tested_link_to(leader) {
+                        return Some((leader, links.relay()));
+                    }
                 }
-                leaders.changed(election).await;
+                leaders.changed(election / 10).await;
             }
         };
         // Stop waiting once this member serves again. If it wins the election itself, the wait would only end at the
