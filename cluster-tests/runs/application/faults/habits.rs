@@ -278,8 +278,11 @@ impl Habits {
         }
     }
 
+    /// Whether it writes only the keys of locks. A write of data can create a leased key too, such as a receipt.
     pub(super) fn is_about_lock(&self, write: &Write) -> bool {
-        !write.claimed.is_empty() || write.keys.iter().all(|it| self.claims.contains_key(it))
+        let is_claimed = |key: &Bytes| write.claimed.iter().any(|it| it.0 == key);
+        let mut keys = write.keys.iter();
+        keys.all(|it| is_claimed(it) || self.claims.contains_key(it))
     }
 
     /// The TTL of a lease, in seconds.

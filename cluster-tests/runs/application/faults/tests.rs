@@ -1,5 +1,5 @@
 use super::super::transcript::{Exchange, Origin, Request, Response, StrikeKind};
-use super::habits::Habits;
+use super::habits::{Habits, Write};
 use super::pick::{Aim, pick};
 use super::{KINDS, ProgramFaults};
 use crate::application::traffic::Span;
@@ -146,6 +146,26 @@ fn oldest_claim_holds_until_its_lease_runs_out() {
     let holders = |now| Vec::from_iter(program.habits.holders(now).into_iter().map(|it| it.copy));
     assert_eq!(holders(4 * SECOND), [2]);
     assert!(holders(5 * SECOND).is_empty());
+}
+
+#[test]
+fn write_with_a_leased_receipt_is_not_about_a_lock() {
+    let is_about_lock = |puts: &[(&'static str, i64)]| {
+        let put = |(key, lease): &(&'static str, i64)| RequestOp {
+            request: Some(request_op::Request::RequestPut(PutRequest {
+                key: (*key).into(),
+                lease: *lease,
+                ..PutRequest::default()
+            })),
+        };
+        let txn = TxnRequest {
+            success: puts.iter().map(put).collect(),
+            ..TxnRequest::default()
+        };
+        Habits::default().is_about_lock(&Write::of(&Request::Txn(txn)).unwrap())
+    };
+    assert!(is_about_lock(&[("receipts/7", 7)]));
+    assert!(!is_about_lock(&[("receipts/7", 7), ("total", 0)]));
 }
 
 type Words = Vec<String>;
