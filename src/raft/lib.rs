@@ -94,7 +94,8 @@ pub use peer::service::{
     Handlers, LeaseCall, NodeHandlers, PeerService, RELAYED_FOR, RELAYED_QUEUE_MAX, RelayedCall,
 };
 pub use peer::survey::{Rejection, Seen, account_in, ask, inspect_history, survey};
-pub use repair::donor::{Donor, RepairStatus};
+pub use repair::donor::Donor;
+pub use repair::status::RepairStatus;
 pub use repair::fetch::{able_peers, others_have_quorum, state_donors};
 pub use repair::fetched::discard_fetched;
 pub use repair::files::{StateWriter, file_pieces, state_files};

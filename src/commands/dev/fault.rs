@@ -1,6 +1,5 @@
 //! What `POST /dev/fault` can do to a member or a link.
 
-use super::named::{self, Named};
 use serde::Deserialize;
 
 /// Stands for the current leader in a request.
@@ -28,12 +27,12 @@ pub(super) enum Fault {
 /// The request body. Members are given by ID, by name, or as [`LEADER`].
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Asked {
-    fault: String,
+pub(super) struct Asked {
+    pub(super) fault: String,
     #[serde(default)]
-    member: String,
+    pub(super) member: String,
     #[serde(default)]
-    other: String,
+    pub(super) other: String,
 }
 
 impl Fault {
@@ -51,19 +50,6 @@ impl Fault {
             Self::ToggleLink(a, b) => vec![a, b],
             Self::HealAll => Vec::new(),
         }
-    }
-
-    /// Reads a request that has one of the laboratory's names.
-    pub(super) fn named(body: &[u8]) -> Option<Result<Named, String>> {
-        let asked: Asked = serde_json::from_slice(body).ok()?;
-        let named = Named::find(&asked.fault)?;
-        Some(match asked.member.is_empty() && asked.other.is_empty() {
-            true => Ok(named),
-            false => Err(format!(
-                "{} chooses its own members: name none",
-                asked.fault
-            )),
-        })
     }
 
     /// Whether a request needs to know the leader.
@@ -101,9 +87,8 @@ impl Fault {
             "heal-all" => Self::HealAll,
             other => {
                 let known = "kill, restart, pause, resume, damage, destroy, cut, heal, toggle-link or heal-all";
-                let named = named::names();
                 return Err(format!(
-                    "unknown fault {other:?}: use {known}, or one of {named}"
+                    "unknown fault {other:?}: use {known}, or a name from the laboratory, such as isolate-leader"
                 ));
             }
         })

@@ -2,7 +2,7 @@
 //!
 //! Unlike in the laboratory, a fault lasts until it is healed.
 
-use super::fault::Fault;
+use super::fault::{Asked, Fault};
 use super::leader;
 use super::live::Live;
 use super::members::Members;
@@ -75,6 +75,19 @@ impl Named {
     pub(super) fn find(name: &str) -> Option<Self> {
         let found = NAMED.iter().find(|it| it.0 == name);
         found.map(|it| Self(it.1, it.2))
+    }
+
+    /// Reads a request, if it has one of these names.
+    pub(super) fn read(body: &[u8]) -> Option<Result<Self, String>> {
+        let asked: Asked = serde_json::from_slice(body).ok()?;
+        let named = Self::find(&asked.fault)?;
+        Some(match asked.member.is_empty() && asked.other.is_empty() {
+            true => Ok(named),
+            false => Err(format!(
+                "{} chooses its own members: name none",
+                asked.fault
+            )),
+        })
     }
 
     /// Returns the members that it was aimed at.

@@ -6,6 +6,7 @@ use super::fault::{Fault, LEADER};
 use super::leader;
 use super::live::Live;
 use super::members::Members;
+use super::named::Named;
 use super::places::name;
 use super::storm::{self, Storm};
 use super::upstream::Upstream;
@@ -137,7 +138,7 @@ impl Inner {
     /// can heal the same member later.
     async fn inject(&self, body: RequestBody) -> anyhow::Result<Value> {
         let body = read_body(body).await.map_err(anyhow::Error::msg)?;
-        if let Some(named) = Fault::named(&body) {
+        if let Some(named) = Named::read(&body) {
             let named = named.map_err(anyhow::Error::msg)?;
             let hit = named
                 .inject(&self.live, &self.members, &self.network)

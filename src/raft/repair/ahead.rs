@@ -2,9 +2,9 @@
 //!
 //! The survey treats the copy like a snapshot, so it is verified again before it is used.
 
-use super::donor::RepairStatus;
 use super::holdings::Holdings;
 use super::plan::{self, Copies, Step};
+use super::status::RepairStatus;
 use super::{fetch, fetched};
 use crate::consensus::facade::Consensus;
 use crate::snapshot::snapshots::Snapshots;

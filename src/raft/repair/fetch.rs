@@ -1,9 +1,9 @@
 //! Asks other members for their holdings, their entries and their state.
 
-use super::donor::RepairStatus;
 use super::files::StateWriter;
 use super::holdings::{Holdings, span_to_proto};
 use super::plan::Copies;
+use super::status::RepairStatus;
 use super::survey::IntactState;
 use crate::consensus::reports::HUNG_AFTER;
 use crate::log::{LogEntry, Span};

@@ -1,7 +1,7 @@
 //! Reads and writes the files of a state that is being copied between members. Both repairs and takeovers from etcd use
 //! this code, but they send the files in different messages.
 
-use super::donor::RepairStatus;
+use super::status::RepairStatus;
 use super::survey::IntactState;
 use crate::snapshot::receive::is_plain_name;
 use bytes::Bytes;

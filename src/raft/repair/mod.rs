@@ -7,7 +7,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | [`holdings`] | what a member has intact |
+//! | [`holdings`] [`status`] | what a member has intact; what it reports about that |
 //! | [`plan`] | the decision, as a pure function of all members' holdings |
 //! | [`survey`] | verifies a member's files |
 //! | [`donor`] [`fetch`] | both ends of the peer calls |
@@ -29,4 +29,5 @@ pub(crate) mod plan;
 mod plan_model;
 #[cfg(test)]
 mod plan_tests;
+pub(crate) mod status;
 pub(crate) mod survey;

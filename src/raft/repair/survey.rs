@@ -1,8 +1,8 @@
 //! Verifies the log and the state of a member whose consensus isn't running. Changes nothing.
 
-use super::donor::RepairStatus;
 use super::fetched;
 use super::holdings::Holdings;
+use super::status::RepairStatus;
 use crate::apply::state_dir::StateDir;
 use crate::describe;
 use crate::log::{Fact, SalvagedLog};
