@@ -39,6 +39,12 @@ fn prefix_moves_through_a_file(server: &Server) {
 
     let (error, code) = server.fails(&import);
     assert_eq!(code, 5, "{error}");
+    for mistake in ["--dest-prefix=", "--prefix=a"] {
+        assert_eq!(
+            server.fails(&["import", &file, mistake, "--prune", "-y"]).1,
+            1
+        );
+    }
     let plan = server.text(&[&import[..], &["--prune", "--dry-run"]].concat());
     assert!(plan.starts_with("~ b/1\n+ b/2\n- b/extra\n+ "), "{plan}");
     assert_eq!(server.text(&["get", "b/1"]), "b/1\nb/1\n");
@@ -96,6 +102,13 @@ fn import_that_cannot_finish_changes_nothing() {
     let far = r#"{"key":"a/0","value":"v"} {"key":"a/999","value":"w"}"#;
     let done = server.text(&["import", &save(&server, far), "-y"]);
     assert!(done.starts_with("~ a/999\nimporting"), "{done}");
+
+    let nothing = save(
+        &server,
+        server.run(&["get", "typo/", "--prefix", "-w", "json"]),
+    );
+    let (error, _) = server.fails(&["import", &nothing, "--prefix=a/", "--prune", "-y"]);
+    assert!(error.contains("would delete the whole prefix"), "{error}");
 
     let full = fs::File::create("/dev/full").unwrap();
     let export = server.client().args(["export", "a/"]).stdout(full).output();

@@ -154,3 +154,9 @@ pub(crate) struct Import {
     #[command(flatten)]
     pub(crate) guards: Guards,
 }
+
+impl Import {
+    pub(crate) fn is_from_stdin(&self) -> bool {
+        self.file.as_os_str() == "-"
+    }
+}

@@ -339,11 +339,15 @@ fn summary(plan: &Plan, preview: &Preview, target: &str) -> String {
 }
 
 fn written_text(plan: &Plan, written: &Written) -> String {
+    let did = match plan.job {
+        Job::Undo => "reverted",
+        // Some may have been deleted.
+        Job::Import => "changed",
+    };
     // Print this number without thousands separators, because scripts parse it.
     let plural = if written.keys == 1 { "" } else { "s" };
     let mut text = format!(
-        "{}ed {} key{plural}; the cluster is now at revision {}\n",
-        plan.job.verb(),
+        "{did} {} key{plural}; the cluster is now at revision {}\n",
         written.keys,
         written.revision.max(plan.seen)
     );

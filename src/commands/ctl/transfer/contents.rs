@@ -22,6 +22,10 @@ use std::io::{self, BufReader, Read};
 
 /// How much is sorted in memory.
 const BATCH_BYTES: usize = 16 << 20;
+const TO_MOVE: &str = "To move keys to another prefix, use --dest-prefix";
+const EXPECTED: &str = "Use the output of `export` or of `get -w json`";
+/// Other commands' JSON has a header too, and must not pass for a `get` that found nothing.
+const FIELDS_OF_GET: [&str; 3] = ["header", "count", "more"];
 
 pub(super) struct Contents {
     /// Each pair has its line number as its `version`.
@@ -30,6 +34,8 @@ pub(super) struct Contents {
     pub(super) bounds: Option<(Bytes, Bytes)>,
     /// What all keys begin with, if the user or the file says so.
     pub(super) prefix: Option<Bytes>,
+    /// Whether the file is an export, and so says itself which keys it covers.
+    pub(super) names_prefix: bool,
     /// Whether the `get` that made the file has left out keys.
     pub(super) is_partial: bool,
 }
@@ -49,6 +55,7 @@ pub(super) fn read(
             pairs,
             bounds: None,
             prefix,
+            names_prefix: false,
             is_partial: false,
         },
         line: &line,
@@ -61,7 +68,7 @@ pub(super) fn read(
         meter: Meter::start(),
     };
     while json.end().is_err() {
-        json.deserialize_map(&mut reading).map_err(|error| {
+        json.deserialize_any(&mut reading).map_err(|error| {
             let line = reading.began.unwrap_or(line.get());
             format!("line {line}: {}", cause(&error))
         })?;
@@ -73,7 +80,7 @@ fn cause(error: &serde_json::Error) -> String {
     let text = describe(error);
     let text = text.rsplit_once(" at line ").map_or(&*text, |it| it.0);
     match error.classify() {
-        Category::Syntax => format!("it isn't valid JSON in UTF-8: {text}"),
+        Category::Syntax => format!("it isn't valid JSON in UTF-8: {text}. {EXPECTED}"),
         Category::Eof => "the file ends in the middle of an object".to_owned(),
         Category::Data | Category::Io => text.to_owned(),
     }
@@ -113,8 +120,13 @@ impl Reading<'_> {
                 return Err("only the first line can name a prefix".to_owned());
             }
             Line::First { prefix } => {
-                self.contents.prefix.get_or_insert(prefix);
-                self.lacks_last_line = true;
+                if *self.contents.prefix.get_or_insert(prefix.clone()) != prefix {
+                    return Err(format!(
+                        "the file's prefix is {}, not that of --prefix. {TO_MOVE}",
+                        word(&prefix)
+                    ));
+                }
+                (self.contents.names_prefix, self.lacks_last_line) = (true, true);
             }
             Line::Last => self.lacks_last_line = false,
         }
@@ -129,7 +141,7 @@ impl Reading<'_> {
         if !pair.key.starts_with(prefix) {
             let (key, prefix) = (word(&pair.key), word(prefix));
             return Err(format!(
-                "the key {key} doesn't begin with the prefix {prefix}. To move keys to another prefix, use --dest-prefix"
+                "the key {key} doesn't begin with the prefix {prefix}. {TO_MOVE}"
             ));
         }
         pair.version = self.began.unwrap_or(self.line.get());
@@ -185,6 +197,12 @@ impl<'de> Visitor<'de> for &mut Reading<'_> {
         formatter.write_str("an object")
     }
 
+    fn visit_seq<A: SeqAccess<'de>>(self, _: A) -> Result<(), A::Error> {
+        Err(de::Error::custom(format!(
+            "it isn't a JSON object, but a list. {EXPECTED}"
+        )))
+    }
+
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
         self.began = Some(self.line.get());
         let (mut fields, mut listed) = (Map::new(), None);
@@ -197,6 +215,14 @@ impl<'de> Visitor<'de> for &mut Reading<'_> {
             }
         }
         if listed.is_some() || fields.contains_key("header") {
+            if let Some(name) = fields
+                .keys()
+                .find(|it| !FIELDS_OF_GET.contains(&it.as_str()))
+            {
+                return Err(de::Error::custom(format!(
+                    "`get` has no field {name:?}. {EXPECTED}"
+                )));
+            }
             let count = fields.get("count").and_then(Value::as_u64);
             self.contents.is_partial |= count.unwrap_or(0) > listed.unwrap_or(0);
         } else {

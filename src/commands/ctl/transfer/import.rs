@@ -10,11 +10,12 @@ use crate::past::{
 use crate::session::Session;
 use crate::session::retry::retry;
 use crate::spool::Spool;
+use crate::terminal::word;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, TryStreamExt};
 use quorate_base::env::{Env, disk, settings_file};
-use quorate_client::{Client, ClientError};
+use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quorate::{
@@ -28,20 +29,18 @@ use std::os::unix::ffi::OsStrExt;
 
 pub(crate) async fn import(session: &Session, options: &Import) -> Result<Done, Failure> {
     warn_unless_text(session, "import");
-    let name = options.file.display().to_string();
-    let contents = read(&session.env, options);
+    let name = match options.is_from_stdin() {
+        true if !options.guards.yes && !options.guards.dry_run => {
+            return Err(Failure::bad_arguments(
+                "the keys and your answer can't both come from standard input: add --dry-run or --yes",
+            ));
+        }
+        true => "standard input".to_owned(),
+        false => options.file.display().to_string(),
+    };
+    let contents = read(&session.env, options).and_then(|it| check(&it, options).map(|()| it));
     let contents =
         contents.map_err(|why| Failure::error(format!("cannot import {name}: {why}")))?;
-    if contents.prefix.is_none() && (options.prune || options.dest_prefix.is_some()) {
-        return Err(Failure::bad_arguments(format!(
-            "{name} doesn't name its prefix, so --prune and --dest-prefix need --prefix"
-        )));
-    }
-    if contents.is_partial && options.prune {
-        return Err(Failure::error(format!(
-            "{name} has only some of the keys that `get` found, so --prune would delete the others"
-        )));
-    }
     let (client, user) = (session.client().await?, session.user_name()?);
     let old_prefix = contents.prefix.clone().unwrap_or_default();
     let cluster = WithFile {
@@ -85,18 +84,56 @@ pub(crate) async fn import(session: &Session, options: &Import) -> Result<Done, 
         arguments: vec![OsStr::from_bytes(&folder).to_owned()],
         prefix: true,
     };
-    preview_and_write(
+    let (first, last) = (
+        word(&plan.key),
+        word(
+            plan.range_end
+                .strip_suffix(b"\0")
+                .unwrap_or(&plan.range_end[..]),
+        ),
+    );
+    let done = preview_and_write(
         session,
         (&options.guards, &keys),
         plan,
         &cluster,
         (&name, &header),
     )
-    .await
+    .await;
+    done.map_err(|failure| match Reason::parse(&failure.text) {
+        Reason::PermissionDenied if !options.prune => Failure::error(format!(
+            "{}: an import reads all keys from {first} to {last}. If you can read only parts of that range, give each its own file",
+            failure.text
+        )),
+        _ => failure,
+    })
+}
+
+/// Rejects what would delete keys by mistake, for example because a shell variable was empty.
+fn check(contents: &Contents, options: &Import) -> Result<(), String> {
+    let (old, new) = (contents.prefix.as_deref(), options.dest_prefix.as_deref());
+    let is_everything = new
+        .map(OsStr::as_bytes)
+        .or(old)
+        .is_some_and(<[u8]>::is_empty);
+    let why = if old.is_none() && (options.prune || new.is_some()) {
+        "it doesn't name its prefix, so --prune and --dest-prefix need --prefix"
+    } else if !options.prune {
+        return Ok(());
+    } else if contents.is_partial {
+        "it has only some of the keys that `get` found, so --prune would delete the others"
+    } else if contents.bounds.is_none() && (!contents.names_prefix || new.is_some()) {
+        "it has no keys, so --prune would delete the whole prefix. If you mean that, use `del --prefix`"
+    } else if is_everything && !(contents.names_prefix && old.is_some_and(<[u8]>::is_empty)) {
+        "with an empty prefix, --prune would delete every other key in the cluster. That needs an export of all keys"
+    } else {
+        return Ok(());
+    };
+    Err(why.to_owned())
 }
 
 fn read(env: &Env, options: &Import) -> Result<Contents, String> {
-    let input: Box<dyn Read> = match options.file.as_os_str() == "-" {
+    let input: Box<dyn Read> = match options.is_from_stdin() {
         true => Box::new(io::stdin()),
         false => Box::new(settings_file::open(&options.file).map_err(|it| it.to_string())?),
     };

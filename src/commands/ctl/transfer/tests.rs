@@ -73,6 +73,8 @@ fn error_names_the_line_and_the_cause() {
         (br#"{"key":"","value":"v"}"#, "empty"),
         (br#"{"prefix":"b/"}"#, "only the first line"),
         (br#"{"kvs":[{"key":"YS8y"}]}"#, "--keys-only"),
+        (br#"{"header":{},"members":[]}"#, "no field \"members\""),
+        (b"[]", "isn't a JSON object"),
     ] {
         let start = b"{\"prefix\":\"a/\"}\n{\"key\":\"a/1\",\"value\":\"v\"}\n";
         let error = read([start, bad, b"\n", line::LAST.as_bytes()].concat())
