@@ -57,6 +57,7 @@ Usage:
   quorate snapshot hashkv              hash the keys in a backup, like endpoint hashkv
   quorate snapshot rescue              make a backup from the data directories of stopped members
   quorate archive list|verify|base     show or test the bucket of `serve --archive`, or ask for a new base
+  quorate archive forget               let an automatic restore go on without a replica that is gone for good
   quorate adopt --from ENDPOINTS       follow another cluster until its clients move over
   quorate make-mirror ENDPOINT         copy keys to another cluster, and keep them up to date
   quorate check perf|datascale         measure the cluster's performance or memory use
