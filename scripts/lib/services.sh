@@ -87,19 +87,26 @@ test_services() {
     grep -h 'jobs have a total' target/test/services/*.log
 }
 
-# The first run on each store has only faults of the program. The second adds faults of the cluster.
+# audit_parts NAME ARGUMENT...
+audit_parts() {
+    local parts="$TARGET/debug/examples/parts" journal="target/test/services/$1.journal"
+    rm -rf "$journal" "target/test/services/$1"
+    test_program "$@" --copies 3 --check "${parts@Q} audit $journal" -- "$parts" run "$journal" \
+        || die "$(cat "target/test/services/$1.log")"
+    has_line "$1" '^Passed: .* The check passed\.'
+}
+
 test_client_parts() {
-    local parts="$TARGET/debug/examples/parts" store nemesis name journal
+    local store second faults=(--fault 'kill-leader at 8s for 4s' --fault 'isolate-leader at 18s for 8s')
     mkdir -p target/test/services
     export QUORATE_BIN="$TARGET/debug/quorate" LAB_BIN="$TARGET/debug/quorate-lab"
+    # The laboratory aims at plain puts first, so it takes many faults to reach the transactions.
+    for second in $(seq 3 2 29); do
+        faults+=(--fault "lose-response at ${second}s" --fault "delay-write at ${second}s for 7s")
+    done
     for store in quorate etcd; do
-        for nemesis in '' kill-leader,isolate-leader,lose-response,delay-write; do
-            name="parts-$store${nemesis:+-failover}"
-            journal="target/test/services/$name.journal"
-            rm -rf "$journal" "target/test/services/$name"
-            test_program "$name" --cluster "$store" ${nemesis:+--nemesis "$nemesis"} --copies 3 \
-                --check "${parts@Q} audit $journal" -- "$parts" run "$journal" || die "$(cat "target/test/services/$name.log")"
-            has_line "$name" '^Passed: '
-        done
+        audit_parts "parts-$store" --cluster "$store"
+        audit_parts "parts-$store-failover" --cluster "$store" "${faults[@]}"
+        has_line "parts-$store-failover" 'lost the response to .* Txn'
     done
 }
