@@ -61,6 +61,8 @@ pub enum Layout {
     RevokedClients,
     /// The revocations that the peer port has seen.
     RevokedPeers,
+    /// Empty. The archive was down at the first start, so its revocations must still be read.
+    UnreadRevocations,
     /// Only takes up space, which a full disk gets back.
     Ballast,
     /// Shows that the file system's quota has been hit.
@@ -100,6 +102,7 @@ impl Layout {
             Self::RestorePlan => "auto-restore.json",
             Self::RevokedClients => "revoked-client",
             Self::RevokedPeers => "revoked-peer",
+            Self::UnreadRevocations => "revocations-unread",
             Self::Ballast => "ballast",
             Self::OverQuota => "over-quota",
             Self::AdminSocket => "admin.sock",

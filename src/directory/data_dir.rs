@@ -537,6 +537,7 @@ pub fn may_be_data(name: &str) -> bool {
         Layout::Runs.name(),
         Layout::RevokedClients.name(),
         Layout::RevokedPeers.name(),
+        Layout::UnreadRevocations.name(),
         disk_quota::MARK,
         "lost+found",
         "Thumbs.db",

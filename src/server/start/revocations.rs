@@ -39,9 +39,16 @@ pub(super) async fn inherit(
     let others = Vec::from_iter(others.into_values().map(|it| it.peer_urls));
     match mode {
         _ if tls.trusts().next().is_none() => Ok(Vec::new()),
-        StartMode::Restart(..) => Ok(Vec::new()),
+        StartMode::Restart(..) => {
+            let (files, mark) = (start.env.disk.clone(), unread_mark(start));
+            let is_unread = start.worker.run(move || files.exists(&mark)).await??;
+            if let Some(bucket) = bucket(start).filter(|_| is_unread && late.is_empty()) {
+                keep_reading(start, bucket, tls, late);
+            }
+            Ok(Vec::new())
+        }
         StartMode::Found(..) => {
-            let archived = Box::pin(archived(start, tls, late)).await;
+            let archived = Box::pin(archived(start, tls, late)).await?;
             read_records(start, tls, archived).await?;
             Ok(others)
         }
@@ -108,41 +115,75 @@ fn learn_all(tls: &Certificates, kept: &KeptRevocations) -> anyhow::Result<()> {
     records.try_for_each(|(port, record)| learn(tls, port, record.as_bytes()))
 }
 
+fn bucket(start: &Start<'_>) -> Option<Bucket> {
+    let Archive::To(archive) = &start.config.archive else {
+        return None;
+    };
+    // The archive's own start fails with this error.
+    Bucket::open(&archive.url, archive.uses_machine_role, start.env).ok()
+}
+
+fn unread_mark(start: &Start<'_>) -> PathBuf {
+    Layout::UnreadRevocations.under(&start.config.data_dir)
+}
+
 /// The archive's revocations, which can be newer than a snapshot's. A bucket that is down must not stop the start, so a
 /// task in `late` then applies them as soon as it is back.
 async fn archived(
     start: &Start<'_>,
     tls: &Certificates,
     late: &mut TaskSet<()>,
-) -> KeptRevocations {
-    let Archive::To(archive) = &start.config.archive else {
-        return KeptRevocations::default();
-    };
-    // The archive's own start fails with this error.
-    let Ok(bucket) = Bucket::open(&archive.url, archive.uses_machine_role, start.env) else {
-        return KeptRevocations::default();
+) -> anyhow::Result<KeptRevocations> {
+    let Some(bucket) = bucket(start) else {
+        return Ok(KeptRevocations::default());
     };
     let time_limit = start.config.request_timeout();
     let read = async { anyhow::Ok(timeout(time_limit, bucket.revocations()).await??) };
     match read.await {
-        Ok(kept) => return kept,
+        Ok(kept) => return Ok(kept),
         Err(error) => tracing::warn!(%error, "cannot read the archive's revocations yet"),
     }
+    let (files, mark) = (start.env.disk.clone(), unread_mark(start));
+    let member_dir = start.config.data_dir.join(Layout::Member);
+    let write = move || {
+        // Without that directory, nothing was restored.
+        if files.exists(&member_dir)? && !files.exists(&mark)? {
+            files.create(&mark)?;
+            files.sync_dir(&member_dir)?;
+        }
+        anyhow::Ok(())
+    };
+    let written = start.worker.run(write).await?;
+    written.context("cannot record that the archive's revocations are unread")?;
+    keep_reading(start, bucket, tls, late);
+    Ok(KeptRevocations::default())
+}
+
+/// The mark stays until the revocations are on this member's disk, so that a restart goes on trying.
+fn keep_reading(start: &Start<'_>, bucket: Bucket, tls: &Certificates, late: &mut TaskSet<()>) {
     let (tls, worker) = (tls.clone(), start.worker.clone());
+    let (files, mark) = (start.env.disk.clone(), unread_mark(start));
     late.spawn(async move {
         loop {
             sleep(BUCKET_RETRY).await;
             let Ok(kept) = Box::pin(bucket.revocations()).await else {
                 continue;
             };
-            let tls = tls.clone();
-            if let Ok(Ok(())) = worker.run(move || learn_all(&tls, &kept)).await {
+            let (tls, files, mark) = (tls.clone(), files.clone(), mark.clone());
+            let apply = move || {
+                learn_all(&tls, &kept)?;
+                let is_saved = tls.trusts().all(|it| it.1.record().is_saved());
+                if is_saved && files.exists(&mark)? {
+                    files.remove_file(&mark)?;
+                }
+                anyhow::Ok(is_saved)
+            };
+            if let Ok(Ok(true)) = worker.run(apply).await {
                 tracing::info!("read the archive's revocations");
                 return;
             }
         }
     });
-    KeptRevocations::default()
 }
 
 /// Applies `kept`, the records that a restore has written since the ports were opened, and those of the data directories

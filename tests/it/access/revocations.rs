@@ -236,8 +236,12 @@ async fn member_that_is_restored_during_an_outage_gets_the_archives_revocations_
     site.run("quorate snapshot restore earlier.db --data-dir data");
     site.restart();
     site.answers("leaked", "OK").await;
-    site.run("mv away bucket");
+    site.restart();
+    site.run("test -e data/member/revocations-unread; mv away bucket");
     site.answers("leaked", "revoked").await;
+    let mut is_read = site.shell("test ! -e data/member/revocations-unread");
+    let is_read = async || is_read.output().unwrap().status.success().then_some(());
+    eventually("the mark is removed", is_read).await;
 }
 
 #[tokio::test]
