@@ -95,12 +95,12 @@ pub use peer::service::{
 };
 pub use peer::survey::{Rejection, Seen, account_in, ask, inspect_history, survey};
 pub use repair::donor::Donor;
-pub use repair::status::RepairStatus;
 pub use repair::fetch::{able_peers, others_have_quorum, state_donors};
 pub use repair::fetched::discard_fetched;
 pub use repair::files::{StateWriter, file_pieces, state_files};
 pub use repair::mender::{ArchiveSource, Mender, RepairOutcome};
 pub use repair::offline::{Rescued, rescue, salvage};
+pub use repair::status::RepairStatus;
 pub use repair::survey::{Survey, has_served, state_damage};
 pub use snapshot::channel::PeerConnection;
 pub use snapshot::rate_limit::RateLimit;

@@ -71,7 +71,7 @@ async fn persist<T, E: Display>(call: impl AsyncFn() -> Result<T, E>) -> T {
 }
 
 async fn repeat(mut step: impl AsyncFnMut(usize) -> Result<()>) {
-    for round in 0.. {
+    for round in 0..=usize::MAX {
         if let Err(error) = Box::pin(step(round)).await {
             eprintln!("{error}");
         }
@@ -190,7 +190,7 @@ impl Worker {
             true => job.fail("poison").await?,
             false => {
                 job.finish_with(async |t| t.add(&job.name, 1).await.map(drop))
-                    .await?
+                    .await?;
             }
         }
         Ok(())

@@ -70,7 +70,7 @@ impl Gateway {
             };
             match (part, side, call) {
                 (Part::Head(head), Side::Program, _) => {
-                    self.calls.push_back(Call::open(&head, scene))
+                    self.calls.push_back(Call::open(&head, scene));
                 }
                 (_, _, None) => {}
                 (Part::Head(head), Side::Member, Some(call)) => {

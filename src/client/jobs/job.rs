@@ -18,6 +18,8 @@ use std::time::Duration;
 /// The stored error of a job that was set aside has at most this many characters.
 const ERROR_CHARS_MAX: usize = 1000;
 
+type SpareLease = (Duration, Arc<Lease>);
+
 /// What a queue's handles and its jobs share.
 #[derive(Clone)]
 pub(super) struct Shared {
@@ -25,7 +27,7 @@ pub(super) struct Shared {
     pub(super) keys: Keys,
     pub(super) attempts_max: u32,
     /// The leases of claims that have ended, with their TTLs. Reusing one saves a grant and a revoke.
-    pub(super) spare: Arc<Mutex<Vec<(Duration, Arc<Lease>)>>>,
+    pub(super) spare: Arc<Mutex<Vec<SpareLease>>>,
 }
 
 impl Shared {

@@ -478,7 +478,7 @@ impl Site {
             Question::Peers { peers, .. } => facts.note_answers(answers(peers)),
             Question::Misplaced => facts.pass.misplaced = Some(Ok(())),
             Question::Roster(_) => {
-                facts.round.roster = Some(listed.map(|it| it.0).ok_or_else(BTreeMap::new))
+                facts.round.roster = Some(listed.map(|it| it.0).ok_or_else(BTreeMap::new));
             }
             Question::Set(joins_as) => {
                 let mut initial = InitialCluster::of(&self.configs[me]);
@@ -844,7 +844,7 @@ impl Model for Site {
                 Some((None, _)) => {}
                 Some((Some(Needed::Leader), _)) => actions.push(Action::Claim(me)),
                 Some((Some(Needed::Majority), _)) => {
-                    actions.extend((0..MACHINES).map(|it| Action::Agree(me, it)))
+                    actions.extend((0..MACHINES).map(|it| Action::Agree(me, it)));
                 }
                 Some((Some(Needed::Most | Needed::All), size)) => {
                     let others = (0..size).filter(|it| *it != me && !machine.confirmed[*it]);
@@ -911,7 +911,7 @@ impl Model for Site {
             Action::Claim(me) => self.claim(&mut world, me)?,
             Action::Crash(me) => {
                 (world.machines[me].disk, world.machines[me].confirmed) =
-                    (Disk::Empty, [false; MACHINES])
+                    (Disk::Empty, [false; MACHINES]);
             }
             Action::Grow => world.wanted += 1,
             Action::Write => world.newest += 1,

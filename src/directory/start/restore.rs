@@ -233,7 +233,7 @@ impl Restoring<'_> {
             matches!(answer, Answer::Silent(_)) && peer.is_among(&self.restore.record.replicas)
         };
         let applies = self.facts.has_fixed_list() && self.own.plan.is_none();
-        Some(&doubted().next()?.0).filter(|_| applies && doubted().all(is_silent_replica))
+        (applies && doubted().all(is_silent_replica)).then_some(&doubted().next()?.0)
     }
 
     /// The step of a member that holds a plan.

@@ -147,7 +147,7 @@ impl Spares {
                 Health::Down | Health::Repairing(_) => record.failed += passed,
                 Health::Away => record.failed += passed / AWAY_FACTOR,
                 _ if record.working >= probation => {
-                    (record.failed, record.repaired) = Default::default()
+                    (record.failed, record.repaired) = Default::default();
                 }
                 _ => {}
             }

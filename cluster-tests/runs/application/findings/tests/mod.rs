@@ -48,7 +48,7 @@ fn finding_fails_only_a_run_with_copies_that_was_fully_recorded_and_does_not_all
 #[test]
 fn keys_and_values_stay_text() {
     let found = Stage::run(Recipe::Queue, |it| {
-        lose_an_update(it, "<script>\x1b[2J\n\"")
+        lose_an_update(it, "<script>\x1b[2J\n\"");
     });
     let policy = Policy {
         is_strict: true,

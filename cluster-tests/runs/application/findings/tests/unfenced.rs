@@ -115,8 +115,8 @@ const CORRECT: &[Case] = &[
         "each leader writes its own key",
         |it| {
             both_work(it, 5, |it, copy| {
-                _ = it.put(copy, &format!("status-{copy}"), copy)
-            })
+                _ = it.put(copy, &format!("status-{copy}"), copy);
+            });
         },
         &[],
     ),
@@ -124,8 +124,8 @@ const CORRECT: &[Case] = &[
         "registers with a lease",
         |it| {
             both_work(it, 5, |it, copy| {
-                _ = it.txn((copy, 7), &[], &[("up", Some("yes"))])
-            })
+                _ = it.txn((copy, 7), &[], &[("up", Some("yes"))]);
+            });
         },
         &[],
     ),
