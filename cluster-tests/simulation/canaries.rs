@@ -258,7 +258,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register],
         &["closed-port-leader"],
     )
-    .first_seed(54),
+    .first_seed(76),
     light_hunt(
         "stale-after-relay",
         &[Workload::Serializable, Workload::Register],
@@ -274,7 +274,10 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register],
         &["isolate-follower"],
     ),
-    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(214),
+    Hunt {
+        rate: QUICK_RATE,
+        ..simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(11)
+    },
     // Only some seeds ask `doctor`.
     simulated_hunt("doctor-counts-everyone", &["kill-one"]).first_seed(16),
     light_hunt("cleanup-hits-retry", &[Workload::Lock], &["pause-leader"]),
