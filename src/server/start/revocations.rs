@@ -159,7 +159,7 @@ async fn archived(
     Ok(KeptRevocations::default())
 }
 
-/// The mark stays until the revocations are on this member's disk, so that a restart goes on trying.
+/// Removes the mark only after the revocations are on this member's disk, so that the member retries after a restart.
 fn keep_reading(start: &Start<'_>, bucket: Bucket, tls: &Certificates, late: &mut TaskSet<()>) {
     let (tls, worker) = (tls.clone(), start.worker.clone());
     let (files, mark) = (start.env.disk.clone(), unread_mark(start));
